@@ -52,7 +52,7 @@ from ffd.core import effects
 from ffd.core.commands import Cordon, Drain, Restart, SetQuota, Uncordon
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.policy import Policy
-from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted, TimerFired, _CheckpointFound
+from ffd.core.reports import CheckpointFound, InventoryReported, Poke, ReplicaExited, ReplicaStarted, TimerFired
 from ffd.core.spec import IMPLIED_RETRY, Checkpoint, Gang, Timeouts
 from ffd.core.state.apply import State
 from ffd.core.step import step
@@ -361,7 +361,7 @@ class Training:
     def _save(self, attempt: AttemptId) -> None:
         cluster, age_ms = self.cluster, self.cluster.state.policy.progress_ms
         if attempt == self.attempt and self.training_since_ms:
-            cluster.after(age_ms, cluster.send, _CheckpointFound(attempt, age_ms))
+            cluster.after(age_ms, cluster.send, CheckpointFound(attempt, age_ms))
             cluster.after(self.setup.save_ms, self._save, attempt)
 
     def _halt(self, *, saves: bool) -> None:

@@ -19,7 +19,7 @@ from bench.table import show
 from ffd.core.effects import Stop
 from ffd.core.events import AttemptEnded
 from ffd.core.model import AttemptId, Hang
-from ffd.core.reports import ReplicaExited, _DumpsRead
+from ffd.core.reports import DumpsRead, ReplicaExited
 from ffd.core.row_parts.rank_states import RankState, ReplicaDumps
 from ffd.daemon.clock import SystemClock
 from ffd.daemon.execution.idle_stacks import IdleStacks
@@ -78,7 +78,7 @@ def from_dumps(cluster: Cluster) -> Hang:
         if replica == HUNG_REPLICA:
             state = RankState("idle", "0", 7218, "all_reduce")
         dumps = ReplicaDumps(REPLICAS_COUNT * RANKS_COUNT, ((state, tuple(ranks_of(replica))),))
-        cluster.send(_DumpsRead(ATTEMPT, replica, dumps))
+        cluster.send(DumpsRead(ATTEMPT, replica, dumps))
     tail = "RuntimeError: Watchdog caught collective operation timeout"
     cluster.send(*(ReplicaExited(ATTEMPT, replica, exit_code=1, tail=tail) for replica in range(REPLICAS_COUNT)))
     verdict: Hang = cluster.of(AttemptEnded)[0].cause.hang

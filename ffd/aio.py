@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ffd.sdk.reporting.lead_role import require_lead_role
 from ffd.sdk.results.artifacts import verify_artifacts
-from ffd.sdk.task import _output_text, current, log, pick_input, progress, should_stop, stop_reason
+from ffd.sdk.task import current, log, output_text, pick_input, progress, should_stop, stop_reason
 from ffd.sdk.task_api.masking import hide_secrets, restore_secrets
 from ffd.sdk.task_api.queue_worker import Worker, check_finished
 from ffd.sdk.task_api.session import current_session
@@ -80,7 +80,7 @@ async def params() -> dict[str, Any]:
 
 async def set_output(name: str, value: Any) -> None:
     """Set an output of this task like `ffd.set_output`, and wait until the value is stored durably."""
-    text = _output_text(name, value)
+    text = output_text(name, value)
     session = current_session()
     await session.join(session.set_output(name, text))
 

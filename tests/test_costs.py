@@ -16,7 +16,7 @@ from support.cli.workstation import workstation
 
 from bench.scheduling import scale
 from bench.scheduling.load import Loop, submit
-from ffd.core import step as _step
+from ffd.core import step
 from ffd.core.spec import Spec, Task
 
 BUDGETS = {
@@ -42,7 +42,7 @@ class Logger:
 sys.meta_path.insert(0, Logger())
 """
 
-needs_plain_core = pytest.mark.skipif(not _step.__file__.endswith(".py"), reason="compiled calls cannot be counted")
+needs_plain_core = pytest.mark.skipif(not step.__file__.endswith(".py"), reason="compiled calls cannot be counted")
 
 
 def check(name, count):

@@ -41,7 +41,7 @@ from ffd.core.commands import (
     Suspend,
     Uncordon,
 )
-from ffd.core.model import AttemptId, WorkflowState, _Doubt
+from ffd.core.model import AttemptId, Doubt, WorkflowState
 from ffd.core.pages import (
     DrainPage,
     Explain,
@@ -94,7 +94,7 @@ class Change(msgspec.Struct, frozen=True):
     code: str = ""
     code_commit: str = ""
     file_digests: dict[str, str] = {}
-    doubts: tuple[_Doubt, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
     missing_secrets: dict[str, str] = {}
 
 

@@ -39,7 +39,7 @@ from ffd.core.pages import (
 )
 from ffd.core.repeats.source_files import SourceFiles
 from ffd.core.repeats.stored_run import StoredRun
-from ffd.core.reports import CheckpointReported, OutputsReported, _ValueRequested
+from ffd.core.reports import CheckpointReported, OutputsReported, ValueRequested
 from ffd.core.spec import RunInput, Spec
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.written_paths import Collision
@@ -640,7 +640,7 @@ class Engine(Protocol):
         """
         ...
 
-    async def take_value(self, report: _ValueRequested) -> TakenValue:
+    async def take_value(self, report: ValueRequested) -> TakenValue:
         """Record a worker's progress in its task's work queue durably, and return the value that it should do next."""
         ...
 

@@ -32,7 +32,7 @@ from hyperframe.frame import GoAwayFrame
 from ffd._portable import async_tcp, tcp
 from ffd._portable.addresses import Endpoint, forward_proxy
 from ffd._portable.contexts import add_authority
-from ffd.protocol import heartbeats as _heartbeats
+from ffd.protocol import heartbeats
 from ffd.protocol.address import Address
 from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.write_coalescing import CoalescingProtocol
@@ -99,7 +99,7 @@ class _Protocol(CoalescingProtocol):
         is_grpc = fields.get(":status") == "200" and fields.get("content-type", "").startswith("application/grpc")
         if is_grpc and "grpc-status" not in fields:
             stream.trailers = None  # grpclib would otherwise report the missing status as the server's error
-            stream.__terminated__(_heartbeats.CUT_OFF)
+            stream.__terminated__(heartbeats.CUT_OFF)
 
     def _acknowledge(self, stream_id: int, size: int) -> None:
         if not self.connection.is_closing():
@@ -220,13 +220,13 @@ def expecting_heartbeats(stream: Stream[Any, Any], *, outlasts_gaps: bool = Fals
 
     With `outlasts_gaps`, the call and its connection wait as long as the daemon waits for a session's client.
     """
-    limit_count = _heartbeats.MISSED_COUNT
+    limit_count = heartbeats.MISSED_COUNT
     if outlasts_gaps:
-        limit_count = _heartbeats.SESSION_MISSED_COUNT
+        limit_count = heartbeats.SESSION_MISSED_COUNT
         connection = stream._stream.connection
         connection._config = dataclasses.replace(connection._config, _keepalive_timeout=tcp.SESSION_CLIENT.limit_s)
-    interval_s = _heartbeats.interval_s(stream.initial_metadata)
-    return _heartbeats.on_silence(
+    interval_s = heartbeats.interval_s(stream.initial_metadata)
+    return heartbeats.on_silence(
         stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped")), limit_count
     )
 

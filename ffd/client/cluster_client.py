@@ -11,7 +11,7 @@ from ffd.client.connection import Connection
 from ffd.client.proxy_errors import NotRouted
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Rows
-from ffd.core.pages import _MIN_IDLE_MS, DaemonPage, DrainPage, GpuPage, IdleReport, NodeDetail, NodePage, QueuePage
+from ffd.core.pages import MIN_IDLE_MS, DaemonPage, DrainPage, GpuPage, IdleReport, NodeDetail, NodePage, QueuePage
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
 from ffd.proto.ffd.v1.cluster_grpc import ClusterStub
@@ -75,7 +75,7 @@ class ClusterCalls:
         reply = await self._connection.call(ClusterStub, "Gpus", pb.GpusRequest())
         return [from_proto(GpuPage, page) for page in reply.gpus]
 
-    async def idle_gpus(self, min_idle_ms: int = _MIN_IDLE_MS, *, project: str = "") -> IdleReport:
+    async def idle_gpus(self, min_idle_ms: int = MIN_IDLE_MS, *, project: str = "") -> IdleReport:
         """List the allocated GPUs of your projects that have been measured idle for at least `min_idle_ms`.
 
         If `project` is given, list only that project and its sub-projects.

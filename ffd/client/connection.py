@@ -33,8 +33,7 @@ from ffd.client.channel import (
 )
 from ffd.client.proxy_errors import NotRouted, proxy_error
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
-from ffd.protocol import heartbeats as _heartbeats
-from ffd.protocol import notes as _notes
+from ffd.protocol import heartbeats, notes
 from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import from_grpc
 
@@ -176,7 +175,7 @@ class Connection:
                     await stream.recv_initial_metadata()
                     self._reached = was_open = True
                     with patience.paused(), expecting_heartbeats(stream):
-                        yield (responses := _heartbeats.Receiver(stream))
+                        yield (responses := heartbeats.Receiver(stream))
                     if responses.has_ended:  # grpclib would ignore the status if the connection is closing
                         await read_status(stream)
                     else:
@@ -239,7 +238,7 @@ class Connection:
         is_interrupt: Callable[[Any], bool] | None,
     ) -> OSError | None:
         """Copy both directions of an accepted call. Return the caller's own `OSError`, such as a full disk, if any."""
-        sender, has_response = _heartbeats.Sender(stream), asyncio.Event()
+        sender, has_response = heartbeats.Sender(stream), asyncio.Event()
 
         async def send_rest() -> None:
             if rest is not None and (not waits_for_response or await has_response.wait()):
@@ -254,9 +253,9 @@ class Connection:
         try:
             async with anyio.create_task_group() as group:
                 group.start_soon(send_rest)
-                if interval_s := _heartbeats.interval_s(stream.initial_metadata):
+                if interval_s := heartbeats.interval_s(stream.initial_metadata):
                     group.start_soon(sender.send_heartbeats, interval_s)
-                async for response in _heartbeats.Receiver(stream):
+                async for response in heartbeats.Receiver(stream):
                     self._reached = True
                     has_response.set()
                     await receive(response)
@@ -315,7 +314,7 @@ class Connection:
 
     async def _pass_on_notes(self, event: RecvInitialMetadata) -> None:
         if self.on_note:
-            for note in _notes.parse(str(event.metadata.get(_notes.HEADER, ""))):
+            for note in notes.parse(str(event.metadata.get(notes.HEADER, ""))):
                 self.on_note(note)
 
     def _close_channel(self) -> None:
@@ -439,7 +438,7 @@ def _metadata(token: str) -> dict[str, str]:
 
 
 def _stream_metadata(token: str) -> dict[str, str]:
-    return {**_metadata(token), _heartbeats.REQUEST_HEADER: "1"}
+    return {**_metadata(token), heartbeats.REQUEST_HEADER: "1"}
 
 
 class RetryBudget:

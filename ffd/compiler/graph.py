@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ffd.compiler.diagnostics import clean
 from ffd.compiler.graph_layout import draw, width_count
 from ffd.compiler.summary import items_count, layers, summary
-from ffd.core.spec import Spec, Task, _GangRole
+from ffd.core.spec import GangRole, Spec, Task
 
 _DRAWN_NODES = 100
 _DRAWN_LANES = 16
@@ -75,7 +75,7 @@ def _label(task: Task) -> str:
 _OUTCOMES = {"not-failed": "did not fail", "failed": "failed", "done": "ended"}
 
 
-def _role_note(role: _GangRole) -> str:
+def _role_note(role: GangRole) -> str:
     """Describe a gang role, as in `4 rollout (service, 1×H100 each)`."""
     resources, details = role.resources, ["service"] if role.is_service else []
     details += [role.launcher] if role.launcher != "none" else []

@@ -32,7 +32,7 @@ from ffd.compiler.scalars import InvalidScalar, check_name, duration_ms
 from ffd.compiler.tasks import TaskReader
 from ffd.core.expr import nearest
 from ffd.core.roles import join_roles
-from ffd.core.spec import Gang, Task, Template, _GangRole, _Probe, _RoleProgram
+from ffd.core.spec import Gang, GangRole, Probe, RoleProgram, Task, Template
 
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role
@@ -75,7 +75,7 @@ class RoleReader:
         sites[first_site:] = dict.fromkeys(sites[first_site:])  # each role has read the task's own fields
         programs = {key: self._program(role, parts[key], (*path, "roles", key)) for key, role in roles.items()}
         members = tuple(
-            _GangRole(key, launcher=parts[key].gang.launcher, is_service=key != lead and role.service is True)
+            GangRole(key, launcher=parts[key].gang.launcher, is_service=key != lead and role.service is True)
             for key, role in roles.items()
         )
         own = parts[lead].gang
@@ -170,7 +170,7 @@ class RoleReader:
         sites[first_site:] = [site._replace(path=written_at(site.path)) for site in sites[first_site:]]
         return task
 
-    def _program(self, role: RawRole, part: Task, path: Path) -> _RoleProgram:
+    def _program(self, role: RawRole, part: Task, path: Path) -> RoleProgram:
         """Compile a role's `ports`, `ready` and `restart`. `join_roles` adds the program itself."""
         faults, ports = self._faults, () if role.ports is UNSET else tuple(role.ports)
         if len(ports) > MAX_PORTS:
@@ -191,16 +191,16 @@ class RoleReader:
             message = f"the service allows {restart_count} restarts, but the maximum is {MAX_RESTARTS}"
             faults.add((*path, "restart"), message, code="limit")
         if role.ready is UNSET:
-            return _RoleProgram(part.kind, ports=ports, restart_count=restart_count)
+            return RoleProgram(part.kind, ports=ports, restart_count=restart_count)
         lost_after_ms = self._lost_after_ms(role.ready, (*path, "ready"))
-        probe = _Probe(role.ready.port, "" if role.ready.path is UNSET else role.ready.path, lost_after_ms)
+        probe = Probe(role.ready.port, "" if role.ready.path is UNSET else role.ready.path, lost_after_ms)
         if probe.port not in ports and not faults.touches((*path, "ports")):
             hint = nearest(probe.port, ports) or "name it in the role's `ports`, e.g. ports: [http]"
             faults.add((*path, "ready", "port"), f"the gang role has no port {quote(probe.port)}", hint=hint)
         if role.ready.path is not UNSET and not _PROBE_PATH.fullmatch(probe.path):
             message = f"expected the path of a URL without spaces, such as /health, got {quote(probe.path)}"
             faults.add((*path, "ready", "path"), message)
-        return _RoleProgram(part.kind, ports=ports, ready=probe, restart_count=restart_count)
+        return RoleProgram(part.kind, ports=ports, ready=probe, restart_count=restart_count)
 
     def _lost_after_ms(self, ready: RawReady, ready_path: Path) -> int:
         """Compile `ready.lost_after`. Return 0 if it is absent or invalid."""
@@ -267,7 +267,7 @@ class RoleReader:
                     report(message, hint="use `run`", warning=True)
 
 
-def _references(program: _RoleProgram) -> Iterator[tuple[str, str]]:
+def _references(program: RoleProgram) -> Iterator[tuple[str, str]]:
     """Yield (field, variable) for each `_ROLE_VARIABLE` that the script or command reads and does not set itself."""
     words = ("$".join(word.parts[::2]) if isinstance(word, Template) else word for word in program.argv)
     for field, text in (("run", _COMMENT.sub("", program.script)), ("command", "\n".join(words))):

@@ -16,7 +16,7 @@ from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawTask
 from ffd.core.key_variables import submitter_keys
 from ffd.core.packed_env import pack_inherit_env, with_entries
-from ffd.core.spec import _SBATCH_RESOURCES, Task
+from ffd.core.spec import SBATCH_RESOURCES, Task
 
 # The fields that such a task cannot have and does not take from `defaults`, each with what to do instead.
 EXCLUDED_FIELDS: Final = {
@@ -64,4 +64,4 @@ def as_sbatch_task(task: Task, raw: RawTask, path: Path, faults: Diagnostics) ->
     for field, hint in EXCLUDED_FIELDS.items():
         if getattr(raw, field) is not UNSET and not (field == "secrets" and has_only_own_keys):
             faults.add((*path, field), f"`{field}` cannot be combined with `sbatch`", hint=hint, key=True)
-    return replace(task, env=with_entries(task.env, pack_inherit_env(True)), resources=_SBATCH_RESOURCES)
+    return replace(task, env=with_entries(task.env, pack_inherit_env(True)), resources=SBATCH_RESOURCES)

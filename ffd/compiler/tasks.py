@@ -40,8 +40,8 @@ from ffd.core.expr import nearest, references
 from ffd.core.key_variables import KEY_SUFFIXES, SUBMITTER, can_hold_key, submitter_reference
 from ffd.core.packed_env import pack_inherit_env, pack_not_confidential
 from ffd.core.spec import (
-    _RUN_DIR_PREFIX,
     IMPLIED_RETRY,
+    RUN_DIR_PREFIX,
     Cache,
     Checkpoint,
     Gang,
@@ -531,11 +531,11 @@ class TaskReader:
         location = self.texts.text(name, value.path, (*path, "path"))
         # Look for shell variables only outside `${{ }}`. A template's even parts are its literal text.
         literal = location if isinstance(location, str) else " ".join(location.parts[::2])
-        if "$" in _RUN_DIR_PREFIX.sub("", literal):
+        if "$" in RUN_DIR_PREFIX.sub("", literal):
             message = "`checkpoint.path` expands only a leading $FFD_RUN_DIR, so this `$` is part of the name"
             hint = "write the path out, or use an expression such as ${{ params.dir }}"
             self.faults.add((*path, "path"), message, hint=hint, warning=True)
-        return replace(checkpoint, path=location, is_in_run_dir=_RUN_DIR_PREFIX.match(literal) is not None)
+        return replace(checkpoint, path=location, is_in_run_dir=RUN_DIR_PREFIX.match(literal) is not None)
 
     def _outputs(self, value: dict[str, Any], path: Path, kind: str = "output") -> dict[str, Any]:
         """Check the number and names of the outputs, and return them. `kind` is the noun for error messages."""

@@ -13,9 +13,16 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.model import _Doubt
+from ffd.core.model import Doubt
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.spec import Spec
+
+__all__ = [
+    "Accepted", "Answer", "AnyCommand", "AnyTenantCommand", "Approve", "Cancel", "CancelItem", "Command", "Cordon",
+    "Done", "Drain", "DropResults", "NodesMarked", "OfNodes", "Remove", "RemoveFiles", "RemoveTenant", "ReportSchedule",
+    "Restart", "Restarted", "ResultsRemoved", "Resume", "Retry", "ScheduleReported", "SetAfter", "SetDescription",
+    "SetPriority", "SetQuota", "SetTag", "SetTenant", "SetTtl", "Submit", "Suspend", "Tagged", "TenantSet", "Uncordon",
+]  # fmt: skip
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -60,7 +67,7 @@ class Submit(Command, frozen=True, kw_only=True):
     last_number: int = 0
     unload_count: int = 0
     submitter_env: dict[str, str] = {}  # the sender's variables, which the daemon takes out before the core sees them
-    doubts: tuple[_Doubt, ...] = ()  # what the checks of the submission have found
+    doubts: tuple[Doubt, ...] = ()  # what the checks of the submission have found
     is_one_line: bool = False  # the client built the workflow file from a command line
     after: str = ""  # references to the runs that must succeed first, separated by commas
     awaited: AwaitedRun | None = None  # the last of those runs, which the daemon looks up
@@ -149,7 +156,7 @@ class Retry(Command, frozen=True, kw_only=True):
     continue_tasks: tuple[str, ...] = ()
     submitter_env: dict[str, str] = {}  # as in `Submit`
     item: int = -1
-    doubts: tuple[_Doubt, ...] = ()  # as for `Submit`
+    doubts: tuple[Doubt, ...] = ()  # as for `Submit`
     success_ms: int = 0
     failure_ms: int = 0
     edited_scripts: dict[str, tuple[str, ...]] = {}
@@ -189,7 +196,7 @@ class Restart(Command, frozen=True, kw_only=True):
     if_round: int = 0
     success_ms: int = 0
     failure_ms: int = 0
-    doubts: tuple[_Doubt, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
     edited_scripts: dict[str, tuple[str, ...]] = {}
     checkpoint_aliases: dict[str, tuple[str, ...]] = {}  # as in `Submit`
 

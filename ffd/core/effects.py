@@ -12,9 +12,14 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.model import AttemptId, Place, Timer, _Reads
+from ffd.core.model import AttemptId, Place, Reads, Timer
 from ffd.core.packed_env import artifact_locations, not_confidential
-from ffd.core.spec import _RUN_DIR_PREFIX, Gang, Resources, Volume, _Probe
+from ffd.core.spec import RUN_DIR_PREFIX, Gang, Probe, Resources, Volume
+
+__all__ = [
+    "Again", "AnyEffect", "Artifact", "CheckArtifacts", "ClearTimers", "Effect", "Forget", "Launch", "SetTimer",
+    "Settled", "Staging", "Stop", "Waiting",
+]  # fmt: skip
 
 _VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
 
@@ -86,7 +91,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
         return bool(self.code or self.inputs)
 
 
-class _SubmittedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class SubmittedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A file that a task's command names, as it was at submission. Only the daemon and the runtime use it."""
 
     path: str
@@ -101,7 +106,7 @@ class _SubmittedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     until_ms: int = 0  # if set, a task of the run may have made a change after this time
 
 
-class _Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The code and settings that a task without `code` was submitted with. Only the daemon and the runtime use it.
 
     The first fields describe an `ffd.host.submitted.texts.TaskView`. The others list the edits found at the launch.
@@ -126,7 +131,7 @@ class _Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     checked: tuple[str, ...] = ()  # the command's files that need no other check for edits
 
 
-class _Recording(msgspec.Struct, frozen=True, gc=False):
+class Recording(msgspec.Struct, frozen=True, gc=False):
     """What to leave out when recording the files that a cached task reads (see `core.cache.reads`)."""
 
     keyed: tuple[str, ...] = ()  # the paths that the key covers: `cache.files` and upstream artifacts
@@ -137,10 +142,10 @@ class _Recording(msgspec.Struct, frozen=True, gc=False):
 
 
 # The variables that a task inherits: `BASIC_VARIABLES`, those and `LISTED_VARIABLES`, or all that are inheritable.
-_Inheritance = Literal["basic", "listed", "all"]
+Inheritance = Literal["basic", "listed", "all"]
 
 
-class _RoleLaunch(msgspec.Struct, frozen=True, gc=False):
+class RoleLaunch(msgspec.Struct, frozen=True, gc=False):
     """One gang role of a `Launch`. The fields from `resources` on replace those of the launch for the role's ranks."""
 
     name: str
@@ -149,7 +154,7 @@ class _RoleLaunch(msgspec.Struct, frozen=True, gc=False):
     is_service: bool = False
     is_lead: bool = False  # the first role that is not a service; only it has outputs, artifacts and `metrics`
     ports: tuple[str, ...] = ()
-    ready: _Probe | None = None
+    ready: Probe | None = None
     restart_count: int = 0
     resources: Resources = Resources()
     launcher: str = "none"
@@ -171,14 +176,14 @@ class _RoleLaunch(msgspec.Struct, frozen=True, gc=False):
         return range(self.first_rank, self.first_rank + self.replicas)
 
 
-_ROLE_FIELDS = _RoleLaunch.__struct_fields__[_RoleLaunch.__struct_fields__.index("resources") :]
+ROLE_FIELDS = RoleLaunch.__struct_fields__[RoleLaunch.__struct_fields__.index("resources") :]
 
 
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):
     """The base class of all effects."""
 
 
-class _ArtifactDirectory(msgspec.Struct, frozen=True, gc=False):
+class ArtifactDirectory(msgspec.Struct, frozen=True, gc=False):
     """What a wrapper needs to move an earlier run's files out of a directory artifact.
 
     Attributes:
@@ -259,35 +264,35 @@ class Launch(Effect, frozen=True, gc=False):
     # The other run directories of the task's dependencies, as shell patterns that are relative like `run_subdir`, each
     # with the names to skip inside it. The runtime warns if they have files, which the task may expect in its own.
     upstream_run_dirs: dict[str, tuple[str, ...]] = {}
-    roles: tuple[_RoleLaunch, ...] = ()  # the gang roles, in the order of their ranks (`Capabilities.runs_gang_roles`)
-    role: _RoleLaunch | None = None  # in a result of `for_rank`, the one of `roles` that the other fields describe
+    roles: tuple[RoleLaunch, ...] = ()  # the gang roles, in the order of their ranks (`Capabilities.runs_gang_roles`)
+    role: RoleLaunch | None = None  # in a result of `for_rank`, the one of `roles` that the other fields describe
     checkpoint_in_run_dir: bool = False  # `checkpoint_path` starts with $FFD_RUN_DIR, which the runtime must expand
     # The variables from which the task inherits in place of the daemon's, if any. They are added like `secret_values`.
     submitter_env: dict[str, str] = {}
     is_sbatch: bool = False  # `argv` has the arguments of sbatch (`Capabilities.runs_sbatch`)
     kept_dirs: tuple[str, ...] = ()  # the directories in which upstream tasks keep checkpoints (`checkpoint.each`)
-    submitted_files: tuple[_SubmittedFile, ...] = ()  # for an `sbatch` task; they are added like `secret_values`
+    submitted_files: tuple[SubmittedFile, ...] = ()  # for an `sbatch` task; they are added like `secret_values`
     work_digest: str = ""  # for a task with artifacts, identifies its work across runs (`cache.work_digest`)
-    recording: _Recording | None = None  # set if the task has `cache`; a runtime may ignore it
+    recording: Recording | None = None  # set if the task has `cache`; a runtime may ignore it
     ignores_cuda_failure: bool = False  # an operator has overridden a node's problem `cuda-failed`
     scratch_dirs: tuple[str, ...] = ()  # where each replica gets an empty directory (`Capabilities.mounts_scratch`)
     is_scratch_private: bool = False  # the runtime has that capability; otherwise they are directories of the host
-    submitted: _Submitted | None = None  # set like `secret_values` if the task runs in the user's directory
-    artifact_directories: dict[str, _ArtifactDirectory] = {}  # by artifact; they are added like `secret_values`
-    inheritance: _Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
+    submitted: Submitted | None = None  # set like `secret_values` if the task runs in the user's directory
+    artifact_directories: dict[str, ArtifactDirectory] = {}  # by artifact; they are added like `secret_values`
+    inheritance: Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
     checks_waits: bool = False  # a bare `wait` in `script` fails with its jobs; false in runs from before 0.12.0
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""
         if not self.checkpoint_in_run_dir:
             return self.checkpoint_path
-        return run_dir.rstrip("/") + _RUN_DIR_PREFIX.sub("", self.checkpoint_path)
+        return run_dir.rstrip("/") + RUN_DIR_PREFIX.sub("", self.checkpoint_path)
 
     def for_rank(self, rank: int) -> Launch:
         """Return the request with the program and resources of a rank's gang role. It keeps all `places`."""
         for role in self.roles:
             if rank in role.ranks:
-                return msgspec.structs.replace(self, role=role, **{name: getattr(role, name) for name in _ROLE_FIELDS})
+                return msgspec.structs.replace(self, role=role, **{name: getattr(role, name) for name in ROLE_FIELDS})
         return self
 
     @property
@@ -364,10 +369,10 @@ class Settled(Effect, frozen=True, gc=False):
     attempt: AttemptId
 
 
-class _ReadsCheck(msgspec.Struct, frozen=True, gc=False):
+class ReadsCheck(msgspec.Struct, frozen=True, gc=False):
     """The recorded reads of cached results. A relative path is in the snapshot `code`, or else in `base_dir`."""
 
-    items: dict[int, _Reads]  # by item index
+    items: dict[int, Reads]  # by item index
     project: str
     code: str
     base_dir: str
@@ -381,7 +386,7 @@ class CheckArtifacts(Effect, frozen=True, gc=False):
     round: int
     task: str
     items: tuple[tuple[int, tuple[Artifact, ...]], ...]  # (item index, the artifacts of its cached result)
-    reads: _ReadsCheck | None = None
+    reads: ReadsCheck | None = None
 
 
 class SetTimer(Effect, frozen=True, gc=False):
@@ -430,7 +435,7 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     project: str = ""  # the project of these gangs, if the runtime has reported pools
 
 
-class _BatchWaiting(Waiting, frozen=True, gc=False):
+class BatchWaiting(Waiting, frozen=True, gc=False):
     """Pending gangs for a batch system. A gang with roles stays whole, and `resources` may be a `RoleRequest`."""
 
     node_kind: str = ""  # the name of the pool's `node`

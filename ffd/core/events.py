@@ -18,26 +18,26 @@ import msgspec
 
 from ffd.core.model import (
     AttemptId,
+    CacheMiss,
     Cause,
+    ChangedInputs,
+    Doubt,
+    Guest,
     Hang,
+    KeptCheckpoint,
     Node,
     Outcome,
+    Periods,
     Place,
     Quota,
+    Reads,
     Recovery,
     Result,
-    _CacheMiss,
-    _ChangedInputs,
-    _Doubt,
-    _Guest,
-    _KeptCheckpoint,
-    _Periods,
-    _Reads,
 )
-from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.row_parts import use_summary
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.row_parts.budget import Budget
-from ffd.core.row_parts.expansions import _Expansions
+from ffd.core.row_parts.expansions import Expansions
 from ffd.core.row_parts.failure_artifact import FailureArtifact
 from ffd.core.row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
 from ffd.core.row_parts.node_problem import NodeProblem
@@ -46,6 +46,27 @@ from ffd.core.row_parts.rank_states import ReplicaDumps
 from ffd.core.row_parts.rest import Rest
 from ffd.core.row_parts.service_restarts import ServiceRestarts
 from ffd.core.spec import Request, Resources, Spec
+
+__all__ = [
+    "AnyEvent", "ApprovalAsked", "AttemptAssessed", "AttemptEnded", "AttemptHung", "AttemptLaunching", "AttemptRunning",
+    "AttemptStopping", "AttentionCleared", "AttentionNeeded", "AwaitedRunChanged", "BudgetChanged", "BudgetReached",
+    "BudgetReset", "BudgetWarningShared", "CacheMissed", "CheckpointListed", "CheckpointSaved", "CheckpointSkipped",
+    "CheckpointsReleased", "ClockStepped", "CopiesAdded", "DescriptionChanged", "DoubtExtended", "DoubtRaised",
+    "DumpsRead", "Event", "FailureArtifactsStored", "FilesRead", "FilesRemoved", "FirstReplicaStarted", "FirstStepSeen",
+    "InputsRead", "ItemAdmitted", "ItemBackedOff", "ItemEnded", "ItemQueued", "ItemReady", "ItemsAdded",
+    "ItemsRequeued", "JobSubmitted", "KeyRemembered", "NamesUnloaded", "NodeAwaited", "NodeCordoned",
+    "NodeDrainScheduled", "NodeFailed", "NodeOnProbation", "NodeProblemEnded", "NodeProblemStarted", "NodeProven",
+    "NodeQuarantined", "NodeRestEnded", "NodeRestStarted", "NodeUncordoned", "NodesChanged", "NodesUpdated",
+    "NumbersSkipped", "OutputsSet", "PersonalSecretsAdded", "PreemptionCaused", "PriorityChanged", "ProgressMade",
+    "ProgressSeen", "QuotaChanged", "RecoveryEnded", "RecoveryStarted", "RemovalRequested", "ReplicaEnded",
+    "ReplicaMoved", "ReplicaStarted", "ReplicaStuck", "RequestsComputed", "RestartPrepared", "ResultKept",
+    "ResultsDropped", "RunNumbersFound", "SchedulePaused", "ScheduleTaken", "ScheduledRunOmitted", "SpecAdded",
+    "StacksJudged", "StoreIdentified", "TagAdded", "TagRemoved", "TaskApproved", "TaskEnded", "TaskOpened",
+    "TaskRestarted", "TenantChanged", "TenantMoved", "TenantRemoved", "TenantRulesChanged", "TtlChanged", "UsageNoted",
+    "ValueFailed", "ValueNamed", "ValueTaken", "WaitChanged", "WorkQueueReset", "WorkerFailed", "WorkerJoined",
+    "WorkflowAccepted", "WorkflowDoomed", "WorkflowEnded", "WorkflowFinalizing", "WorkflowForgotten",
+    "WorkflowReopened", "WorkflowResumed", "WorkflowStarted", "WorkflowSuspended", "WorkflowUpdated",
+]  # fmt: skip
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -263,9 +284,9 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     code_commit: str = ""
     older_code: tuple[str, ...] = ()
     continued: tuple[str, ...] = ()
-    expansions: _Expansions = {}
+    expansions: Expansions = {}
     removed: tuple[str, ...] = ()
-    periods: _Periods | None = None
+    periods: Periods | None = None
     uncached: tuple[str, ...] = ()
 
 
@@ -276,7 +297,7 @@ class CopiesAdded(Event, frozen=True, gc=False):
     """
 
     workflow: int
-    expansions: _Expansions
+    expansions: Expansions
     tasks: tuple[str, ...]
 
 
@@ -299,8 +320,8 @@ class WorkflowUpdated(Event, frozen=True, gc=False):
     outdated_checkpoints: tuple[str, ...] = ()
     older_code: tuple[str, ...] = ()
     weakened_gates: tuple[str, ...] = ()
-    expansions: _Expansions = {}
-    periods: _Periods | None = None
+    expansions: Expansions = {}
+    periods: Periods | None = None
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):
@@ -313,14 +334,14 @@ class DoubtRaised(Event, frozen=True, gc=False):
     """A result of the workflow may not be the one that the user asked for."""
 
     workflow: int
-    doubt: _Doubt
+    doubt: Doubt
 
 
 class DoubtExtended(Event, frozen=True, gc=False):
     """More items of a task were added to an existing doubt (see `DoubtRaised`)."""
 
     workflow: int
-    doubt: _Doubt
+    doubt: Doubt
 
 
 class TtlChanged(Event, frozen=True, gc=False):
@@ -332,7 +353,7 @@ class TtlChanged(Event, frozen=True, gc=False):
     workflow: int
     ttl_ms: int
     by: str
-    periods: _Periods | None = None  # overrides `ttl_ms`; set if the user may only extend the retention periods
+    periods: Periods | None = None  # overrides `ttl_ms`; set if the user may only extend the retention periods
 
 
 class RemovalRequested(Event, frozen=True, gc=False):
@@ -410,14 +431,14 @@ class CheckpointListed(Event, frozen=True, gc=False):
 
     workflow: int
     task: str
-    checkpoint: _KeptCheckpoint
+    checkpoint: KeptCheckpoint
     superseded: tuple[int, ...]
 
 
 class CheckpointSkipped(Event, frozen=True, gc=False):
     """A listed checkpoint no longer counts, because it was rolled back or there was no space to keep it.
 
-    `position` is an index into the task's list of checkpoints. The other fields are those of `_KeptCheckpoint`.
+    `position` is an index into the task's list of checkpoints. The other fields are those of `KeptCheckpoint`.
     """
 
     workflow: int
@@ -504,7 +525,7 @@ class ItemAdmitted(Event, frozen=True, gc=False):
     places: tuple[Place, ...]
     queued_ms: int = 0  # how much of `timeout.queue` the item has used; 0 if the task has no such timeout
     waited_ms: int = 0  # how long the gang waited for its nodes; 0 if it runs on one node
-    guest: _Guest | None = None  # set if it uses nodes that are reserved for waiting gangs
+    guest: Guest | None = None  # set if it uses nodes that are reserved for waiting gangs
 
 
 class AttemptLaunching(Event, frozen=True, gc=False):
@@ -593,7 +614,7 @@ class OutputsSet(Event, frozen=True, gc=False):
     outputs: dict[str, Any]
     warnings: dict[str, str] | None = None
     metric_values: dict[str, tuple[int, str]] | None = None
-    changed_inputs: _ChangedInputs | None = None
+    changed_inputs: ChangedInputs | None = None
     service_restarts: ServiceRestarts | None = None
     rank: tuple[int, int] | None = None  # the (replica, local rank) that set the outputs, unless that is (0, 0)
     unset: tuple[str, ...] = ()  # the outputs that lose their earlier values
@@ -635,8 +656,8 @@ class AttemptEnded(Event, frozen=True, gc=False):
     warnings: dict[str, str] | None = None
     teaches: bool = False
     metrics: dict[str, Any] = {}
-    use: _use_summary.AttemptUse | None = None
-    changed_inputs: _ChangedInputs | None = None
+    use: use_summary.AttemptUse | None = None
+    changed_inputs: ChangedInputs | None = None
     gpu_models: tuple[str, ...] = ()
     exited_at_ms: int = 0
     lost_ms: int = 0
@@ -854,17 +875,17 @@ class ItemEnded(Event, frozen=True, gc=False):
     result: Result | None = None  # the cached result, if the item succeeded through a cache hit
 
 
-class _Unkeyed(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Unkeyed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Digests of the inputs that a cached result's key omits, to detect changes (see `cache.hit_checks`)."""
 
     arguments: dict[str, str]
     files: dict[str, str]
-    reads: _Reads = {}
+    reads: Reads = {}
     submit_dir: str = ""  # set if `reads` has absolute paths
     key_orders: dict[str, str] = {}  # by argument, a digest of the order of its dicts' keys; only in Python workflows
 
 
-class _KeyParts(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class KeyParts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What went into a cached result's key, to explain a later miss (see `cache.misses`)."""
 
     slot: str  # names the results of one item in all runs of a workflow
@@ -876,7 +897,7 @@ class FilesRead(Event, frozen=True, gc=False):
     """A replica of a cached gang has ended, and had read these files besides those of the earlier replicas."""
 
     attempt: AttemptId
-    reads: _Reads
+    reads: Reads
 
 
 class CacheMissed(Event, frozen=True, gc=False):
@@ -884,7 +905,7 @@ class CacheMissed(Event, frozen=True, gc=False):
 
     workflow: int
     task: str
-    miss: _CacheMiss
+    miss: CacheMiss
 
 
 class ResultKept(Event, frozen=True, gc=False):
@@ -897,8 +918,8 @@ class ResultKept(Event, frozen=True, gc=False):
     project: str = ""  # empty before storage format 6
     expires_at_ms: int = 0  # when the result stops keeping its blobs, or 0 for never
     series: str = ""  # names the results of this task that may overwrite each other's files
-    unkeyed: _Unkeyed | None = None
-    parts: _KeyParts | None = None
+    unkeyed: Unkeyed | None = None
+    parts: KeyParts | None = None
 
 
 class ResultsDropped(Event, frozen=True, gc=False):
@@ -1326,7 +1347,7 @@ def subject_of(event: AnyEvent) -> AttemptId:
     return _SUBJECT_GETTERS[type(event)](event)
 
 
-def _project_of(event: AnyEvent) -> str:
+def project_of(event: AnyEvent) -> str:
     """Return the project of an event that has no workflow, or "" if it concerns the whole cluster."""
     if type(event) is BudgetReached:
         return event.tenant

@@ -16,12 +16,11 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.causes import old_messages as _old_messages
-from ffd.core.causes import reasons as _reasons
-from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.causes import old_messages, reasons
+from ffd.core.row_parts import use_summary
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.row_parts.budget import Budget
-from ffd.core.row_parts.expansions import _Expansions
+from ffd.core.row_parts.expansions import Expansions
 from ffd.core.row_parts.failure_artifact import FailureArtifact
 from ffd.core.row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
 from ffd.core.row_parts.node_problem import NodeProblem, StuckReplica
@@ -30,6 +29,12 @@ from ffd.core.row_parts.rank_states import ReplicaDumps
 from ffd.core.row_parts.service_restarts import ServiceRestarts
 from ffd.core.row_parts.skip import Skip
 from ffd.core.spec import Request, Resources, RunInput
+
+__all__ = [
+    "Approval", "Attempt", "AttemptId", "Cause", "CauseKind", "DurationEstimate", "Hang", "Item", "ItemState",
+    "Listing", "Node", "NodePool", "Origin", "Outcome", "Place", "Quota", "Recovery", "Result", "Rows", "RuntimeQuota",
+    "Summary", "Task", "TaskState", "TenantRow", "Timer", "TimerKind", "Use", "Workflow", "WorkflowState",
+]  # fmt: skip
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
 TaskState = Literal["waiting", "unapproved", "open", "succeeded", "failed", "skipped", "cancelled"]
@@ -158,7 +163,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     item: int = -1
     attempt: int = 0
     node: str = ""
-    reason: _reasons.Reason = ""
+    reason: reasons.Reason = ""
     lost_input: str | None = None
     tail_rank: int | None = None
     hang: Hang | None = None
@@ -167,7 +172,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""
-        if not self.reason and (reason := _old_messages.reason_before_0_6(self.kind, self.message, self.rank)):
+        if not self.reason and (reason := old_messages.reason_before_0_6(self.kind, self.message, self.rank)):
             msgspec.structs.force_setattr(self, "reason", reason)
 
     @property
@@ -187,7 +192,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def _is_restart(self) -> bool:
-        return self.reason in _reasons.RESTARTS
+        return self.reason in reasons.RESTARTS
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -292,7 +297,7 @@ class NodePool(msgspec.Struct, frozen=True):
     selector: dict[str, str]
 
 
-class _BatchPool(msgspec.Struct, frozen=True):
+class BatchPool(msgspec.Struct, frozen=True):
     """Identical nodes that a batch system lends for up to `max_time_ms`. Pools of unlike nodes can share a `name`."""
 
     name: str
@@ -378,7 +383,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return f"{self.handle}/{self.task}" + (f"[{self.item}]" if self.item >= 0 else "")
 
 
-class _Doubt(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Doubt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A lasting warning that a result may not be the one that the user asked for (see `workflow.doubts`)."""
 
     kind: str
@@ -394,18 +399,18 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin: Origin
     outputs: dict[str, Any]
     warnings: dict[str, str] | None = None
-    doubts: tuple[_Doubt, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
 
 
 # The new size and checksum, by path, of the inputs that changed while their reader ran (see `artifact_changes`).
-_ChangedInputs = dict[str, tuple[int, str]]
+ChangedInputs = dict[str, tuple[int, str]]
 
 
 # The version of each file that a cached task read, by path. A listed directory ends with a slash (`cache.reads`).
-_Reads = dict[str, str]
+Reads = dict[str, str]
 
 
-class _Guest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Guest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The terms on which an attempt uses nodes that are reserved for waiting gangs (see `scheduler.guests`)."""
 
     hosts: tuple[AttemptId, ...]  # the attempts that the waiting gangs will have
@@ -437,8 +442,8 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     request: Request | None = None  # what the attempt holds, if a restart has since replaced its task's definition
     saves: Saves | None = None  # None until ffd has seen a checkpoint of this attempt or an earlier one
     hung_at_ms: int = 0  # when the program ceased to work, if it is stopped for that
-    changed_inputs: _ChangedInputs | None = None  # the inputs that changed while the successful replicas ran
-    reads: _Reads | None = None  # the files that a gang's ended replicas have read
+    changed_inputs: ChangedInputs | None = None  # the inputs that changed while the successful replicas ran
+    reads: Reads | None = None  # the files that a gang's ended replicas have read
     peer_evidence: PeerEvidence | None = None  # what can explain `stop_cause`, if that is only a symptom
     stack_verdict: Hang | None = None  # what the stacks showed when a timeout stopped the attempt
     dumps: dict[int, ReplicaDumps] | None = None  # what PyTorch's flight recorder showed, by replica
@@ -446,7 +451,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     has_only_failed_values: bool | None = None  # all its work queue values had failed before; None if it took none
     first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
     service_restarts: dict[int, ServiceRestarts] | None = None  # by rank
-    guest: _Guest | None = None
+    guest: Guest | None = None
     exited_at_ms: int = 0  # when the last of its ended replicas did so
     # Output name -> the (replica, local rank) that set it, unless that is (0, 0). The lowest rank's value is kept.
     output_ranks: dict[str, tuple[int, int]] | None = None
@@ -467,10 +472,10 @@ class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
     models: tuple[str, ...]  # as in `Attempt.models`
     since_at_ms: int
     suspect_until_at_ms: int = 0  # until when the gang waits for a node to replace `AvoidedNodes.suspect`
-    guest: _Guest | None = None  # the failed attempt's terms as a guest, which the next attempt inherits
+    guest: Guest | None = None  # the failed attempt's terms as a guest, which the next attempt inherits
 
 
-class _WorkQueue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class WorkQueue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The values that a task's items share through `ffd.work_queue` (see `workflow.work_queue.owners`)."""
 
     digest: str
@@ -510,7 +515,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     recoveries_count: int = 0  # recovery holds since that time
     recovery: Recovery | None = None  # set while the item has a recovery hold
     times: TimeTotals | None = None  # None until the item first changes state
-    use: _use_summary.AttemptUse | None = None  # the measured use of the last finished attempt
+    use: use_summary.AttemptUse | None = None  # the measured use of the last finished attempt
     failure_artifacts: tuple[FailureArtifact, ...] = ()  # oldest first; no expression or cache entry can read them
     run_left_ms: int = 0  # after a restart, the unused part of the project's maximum run time; otherwise 0
     last_progress: Progress | None = None  # None until an attempt with progress has ended
@@ -519,7 +524,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     attention: tuple[Attention, ...] = ()  # at most one of each kind
     first_step: FirstStep | None = None  # of the latest attempt with steps; needs `checkpoint` or `timeout.step`
     job_id: str = ""  # the Slurm job of the latest attempt of an `sbatch` task
-    changed_inputs: _ChangedInputs | None = None  # the inputs that changed during the successful attempt
+    changed_inputs: ChangedInputs | None = None  # the inputs that changed during the successful attempt
     worker: Worker | None = None
     awaited: tuple[tuple[str, int], ...] = ()  # the (node, replica) that its latest hangs waited for, oldest first
     exited_at_ms: int = 0  # when the last finished attempt ended, if the leader learned of that late
@@ -536,7 +541,7 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str = ""
 
 
-class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A checkpoint that a task with `checkpoint.each` saved for other tasks (see `workflow.checkpoints.kept`)."""
 
     id: str  # differs for each save, also under the same name
@@ -553,12 +558,12 @@ class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     numbering: int = 0  # increases when names start over after a resume; names compare only within one numbering
 
 
-class _CacheMiss(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CacheMiss(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Why an item did not reuse its latest cached result (see `cache.misses`)."""
 
     item: int
     reason: str
-    snapshots: tuple[str, ...] = ()  # the earlier and the present `_KeyParts.snapshot`, if they caused the miss
+    snapshots: tuple[str, ...] = ()  # the earlier and the present `KeyParts.snapshot`, if they caused the miss
 
 
 class Task(msgspec.Struct, omit_defaults=True, gc=False):
@@ -588,9 +593,9 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     is_continued: bool = False  # a manual retry continued it from its checkpoints, so it bypasses the result cache
     has_needed_attention: bool = False  # if False, views need not search its items for `attention`
     needs_usual_model: bool = False  # an item failed on another GPU model (see `cluster.substitute_gpus`)
-    checkpoints: tuple[_KeptCheckpoint, ...] = ()  # in the order of their reports
-    cache_misses: tuple[_CacheMiss, ...] = ()  # of the first few items that had an earlier result
-    work_queue: _WorkQueue | None = None
+    checkpoints: tuple[KeptCheckpoint, ...] = ()  # in the order of their reports
+    cache_misses: tuple[CacheMiss, ...] = ()  # of the first few items that had an earlier result
+    work_queue: WorkQueue | None = None
     first_attempt_at_ms: int = 0  # when a fan-out's first replica started; obsolete if before `opened_at_ms`
     skips_cache: bool = False  # a manual retry named it, so it runs, and its result replaces the cached one
     exited_at_ms: int = 0  # when its last attempt ended; kept only once the leader has learned of an exit late
@@ -608,7 +613,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
     run_inputs: dict[str, RunInput] = {}
 
 
-class _Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How long a workflow is kept after each outcome, where 0 selects the daemon's period (see `retention_periods`)."""
 
     success_ms: int
@@ -666,10 +671,10 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     earlier_code: tuple[str, ...] = ()  # the snapshots that restarts have replaced, oldest first
     ttl_ms: int = 0  # set by `ffd set`; overrides the `ttl` of the workflow file
     removed_at_ms: int = 0  # when `ffd rm` asked to delete the workflow; a retry or a new `ttl_ms` withdraws that
-    expansions: _Expansions = {}  # the computed lists of sub-workflows
+    expansions: Expansions = {}  # the computed lists of sub-workflows
     removed_copies: dict[str, tuple[str, int]] = {}  # prefix -> (label, generation), for copies that a retry removed
-    doubts: tuple[_Doubt, ...] = ()  # at most one for each kind and task
-    periods: _Periods | None = None  # set once a teammate changes the `ttl`; overrides `ttl_ms` and the file
+    doubts: tuple[Doubt, ...] = ()  # at most one for each kind and task
+    periods: Periods | None = None  # set once a teammate changes the `ttl`; overrides `ttl_ms` and the file
     after: AwaitedRun | None = None  # the last run in `after`; the workflow can use that run's files
     removed_files: dict[str, dict[int, int]] = {}  # task -> item -> its last attempt before `ffd rm --files`
     # When the first replica of this round started, or 0 if none has. None if submitted before format 12.

@@ -9,6 +9,11 @@ from typing import Any, Literal
 
 from ffd.core.pages import GpuPhases, Page, UseValues, WorkflowPage
 
+__all__ = [
+    "Alert", "MapNode", "OverviewPage", "PendingGroup", "PlacementPage", "RackPage", "RunPage", "TenantUse",
+    "TrendPoint",
+]  # fmt: skip
+
 
 class MapNode(Page, frozen=True, kw_only=True):
     """A node on the GPU map.

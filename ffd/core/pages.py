@@ -22,7 +22,15 @@ from ffd.core.page_types.usage import UsageReport as UsageReport
 from ffd.core.page_types.usage import UsePage as UsePage
 from ffd.core.page_types.usage import UseValues as UseValues
 
-_MIN_IDLE_MS = 300_000  # by default, an `IdleReport` lists the GPUs that have been idle for this long
+__all__ = [
+    "ActivityPage", "AnswerPage", "ApprovalPage", "AttemptPage", "Check", "DaemonPage", "DoubtPage", "DrainPage",
+    "EventPage", "Explain", "FailureArtifactPage", "GangRolePage", "GpuPage", "GpuPhases", "HoldPage", "HolderPage",
+    "InputPage", "ItemPage", "NodeDetail", "NodePage", "NodeProblemPage", "PublicEvent", "QueuePage", "QuotaPage",
+    "RetryPage", "RetryTaskPage", "SharePage", "StopPage", "TaskPage", "TenantPage", "TimePage", "ValuePage",
+    "WaitPage", "WarningPage", "WhatIfPage", "WorkflowPage",
+]  # fmt: skip
+
+MIN_IDLE_MS = 300_000  # by default, an `IdleReport` lists the GPUs that have been idle for this long
 
 
 class DoubtPage(Page, frozen=True, kw_only=True):

@@ -2,8 +2,6 @@
 
 A report may be stale, late, duplicated or out of order. `core.handlers.report_handlers` deals with all these cases,
 and a report never causes an error that stops its sender. `at_ms` is the time of the observation.
-
-A report whose name starts with an underscore is not part of the public API.
 """
 
 from __future__ import annotations
@@ -14,21 +12,27 @@ import msgspec
 
 from ffd.core.model import (
     AttemptId,
+    BatchPool,
+    ChangedInputs,
+    Doubt,
     Hang,
+    KeptCheckpoint,
     Node,
     NodePool,
     Place,
+    Reads,
     RuntimeQuota,
     Timer,
-    _BatchPool,
-    _ChangedInputs,
-    _Doubt,
-    _KeptCheckpoint,
-    _Reads,
 )
-from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.row_parts import use_summary
 from ffd.core.row_parts.item_progress import Attention
 from ffd.core.row_parts.rank_states import ReplicaDumps
+
+__all__ = [
+    "AnyReport", "ArtifactsChecked", "CheckpointReported", "InputsRead", "InventoryReported", "LaunchFailed",
+    "NodePoolsReported", "OutputsReported", "Poke", "QuotaAwaited", "RecordsQueued", "Recovered", "ReplicaExited",
+    "ReplicaSetUp", "ReplicaStarted", "Report", "TimerFired",
+]  # fmt: skip
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -61,7 +65,7 @@ class ReplicaSetUp(Report, frozen=True, gc=False):
     rank: int
 
 
-class _ProgressUnsaved(Report, frozen=True, gc=False):
+class ProgressUnsaved(Report, frozen=True, gc=False):
     """The task wrapper has found that the program saves its progress where the next attempt cannot read it."""
 
     attempt: AttemptId
@@ -69,55 +73,55 @@ class _ProgressUnsaved(Report, frozen=True, gc=False):
     is_directory_lost: bool = False  # that place is $FFD_CHECKPOINT_DIR itself
 
 
-class _CheckpointFound(Report, frozen=True, gc=False):
+class CheckpointFound(Report, frozen=True, gc=False):
     """The task wrapper found a new file in the checkpoint directory `age_ms` ago, and the program still runs."""
 
     attempt: AttemptId
     age_ms: int
 
 
-class _CheckpointsScanned(Report, frozen=True, gc=False):
+class CheckpointsScanned(Report, frozen=True, gc=False):
     """The task wrapper has looked for checkpoints that match `checkpoint.each`.
 
     `found` is a checkpoint that matches. If it is None, the wrapper only asks which kept checkpoints it may delete.
     """
 
     attempt: AttemptId
-    found: _KeptCheckpoint | None = None
+    found: KeptCheckpoint | None = None
     is_rescan: bool = False  # the checkpoint was there before the program started
     is_rolled_back: bool = False  # see `ffd._runner.kept.rollbacks`
     eviction_reason: str = ""  # set if the wrapper has deleted its links (`ffd._runner.kept.space`)
 
 
-class _JobSubmitted(Report, frozen=True, gc=False):
+class JobSubmitted(Report, frozen=True, gc=False):
     """Slurm has accepted the job of an `sbatch` task. The report can be repeated."""
 
     attempt: AttemptId
     job_id: str
 
 
-class _PersonalSecretsFound(Report, frozen=True, gc=False):
+class PersonalSecretsFound(Report, frozen=True, gc=False):
     """The daemon has found personal secrets for a task that it is about to launch. `names` has each NAME/KEY."""
 
     workflow: int
     names: tuple[str, ...]
 
 
-class _NvlinkUnavailable(Report, frozen=True, gc=False):
+class NvlinkUnavailable(Report, frozen=True, gc=False):
     """The runtime starts a gang that asked for NVLink between its nodes, but cannot enable it."""
 
     attempt: AttemptId
     text: str
 
 
-class _StacksJudged(Report, frozen=True, gc=False):
+class StacksJudged(Report, frozen=True, gc=False):
     """A timeout is stopping an attempt, and its stacks have shown the daemon which rank the others wait for."""
 
     attempt: AttemptId
     verdict: Hang
 
 
-class _DumpsRead(Report, frozen=True, gc=False):
+class DumpsRead(Report, frozen=True, gc=False):
     """The task wrapper of the replica `rank` has read the dumps of PyTorch's flight recorder."""
 
     attempt: AttemptId
@@ -125,7 +129,7 @@ class _DumpsRead(Report, frozen=True, gc=False):
     dumps: ReplicaDumps
 
 
-class _ProgramFailed(Report, frozen=True, gc=False):
+class ProgramFailed(Report, frozen=True, gc=False):
     """A replica's program has failed, and the task wrapper goes on to store the artifacts with `store_on_failure`."""
 
     attempt: AttemptId
@@ -134,7 +138,7 @@ class _ProgramFailed(Report, frozen=True, gc=False):
     signal: int
 
 
-class _FailureArtifactsStored(Report, frozen=True, gc=False):
+class FailureArtifactsStored(Report, frozen=True, gc=False):
     """The task wrapper has stored artifacts with `store_on_failure`. Each value has `uri`, `size` and `sha256`."""
 
     attempt: AttemptId
@@ -194,15 +198,15 @@ class ReplicaExited(Report, frozen=True, gc=False):
     masks_secrets: bool = False
     edited_files: tuple[str, ...] = ()
     artifact_warnings: dict[str, str] = {}
-    use: _use_summary.AttemptUse | None = None
-    doubts: tuple[_Doubt, ...] = ()
+    use: use_summary.AttemptUse | None = None
+    doubts: tuple[Doubt, ...] = ()
     reason: Literal["", "nothing-saved"] = ""
     lost_input: str | None = None
-    changed_inputs: _ChangedInputs | None = None
+    changed_inputs: ChangedInputs | None = None
     uncaught: tuple[str, str] | None = None
-    reads: _Reads | None = None
+    reads: Reads | None = None
     is_stuck: bool = False
-    named_reads: _Reads | None = None
+    named_reads: Reads | None = None
     writes: dict[str, bool] | None = None
     hint: str = ""
     imports: tuple[str, ...] = ()
@@ -258,10 +262,10 @@ class NodePoolsReported(Report, frozen=True, gc=False):
     spare_nodes: tuple[Node, ...] = ()
 
 
-class _BatchPoolsReported(Report, frozen=True, gc=False):
+class BatchPoolsReported(Report, frozen=True, gc=False):
     """The pools of a batch system in order of preference, and the state of the runtime's requests, for `ffd why`."""
 
-    pools: tuple[_BatchPool, ...]
+    pools: tuple[BatchPool, ...]
     note: str = ""
 
 
@@ -276,7 +280,7 @@ class TimerFired(Report, frozen=True, gc=False):
     active_at_ms: int = 0
 
 
-class _AttentionChecked(Report, frozen=True, gc=False):
+class AttentionChecked(Report, frozen=True, gc=False):
     """The outcome of checking an item for a problem that its owner should look at.
 
     `kind` names the problem, such as "nan". `attention` describes it, or is None if the item does not have it.
@@ -287,14 +291,14 @@ class _AttentionChecked(Report, frozen=True, gc=False):
     attention: Attention | None
 
 
-class _DoubtFound(Report, frozen=True, gc=False):
+class DoubtFound(Report, frozen=True, gc=False):
     """The result of an attempt may not be the one that the user asked for. Send this before the attempt's exit."""
 
     attempt: AttemptId
-    doubt: _Doubt
+    doubt: Doubt
 
 
-class _WarningFound(Report, frozen=True, gc=False):
+class WarningFound(Report, frozen=True, gc=False):
     """A live attempt gets a warning, but no doubt. The attempt keeps only the first `text` for each `name`.
 
     Put a space in `name`, as in "grown paths", because a declared output's name has none. Warnings about outputs are
@@ -306,7 +310,7 @@ class _WarningFound(Report, frozen=True, gc=False):
     text: str
 
 
-class _ServiceRestarted(Report, frozen=True, gc=False):
+class ServiceRestarted(Report, frozen=True, gc=False):
     """A service's program failed `age_ms` ago, and starts again. The other fields are those of `ServiceRestarts`."""
 
     attempt: AttemptId
@@ -317,7 +321,7 @@ class _ServiceRestarted(Report, frozen=True, gc=False):
     is_complete: bool = True
 
 
-class _ServiceLost(Report, frozen=True, gc=False):
+class ServiceLost(Report, frozen=True, gc=False):
     """A replica has reached `ready.lost_after`, and cannot restart. `problem` is why its last probe failed."""
 
     attempt: AttemptId
@@ -325,7 +329,7 @@ class _ServiceLost(Report, frozen=True, gc=False):
     problem: str
 
 
-class _StepSeen(Report, frozen=True, gc=False):
+class StepSeen(Report, frozen=True, gc=False):
     """An attempt's program has reported a training step. The first one shows whether it resumed from a checkpoint.
 
     `step` is the step's number, or one of two values that cannot show this:
@@ -338,7 +342,7 @@ class _StepSeen(Report, frozen=True, gc=False):
     step: int
 
 
-class _GpusIdle(Report, frozen=True, gc=False):
+class GpusIdle(Report, frozen=True, gc=False):
     """All GPUs of an attempt have been measured idle for `idle_ms`, which is the operator's limit."""
 
     attempt: AttemptId
@@ -379,7 +383,7 @@ class InputsRead(Report, frozen=True, gc=False):
     attempt: AttemptId
 
 
-class _ValueRequested(Report, frozen=True, gc=False):
+class ValueRequested(Report, frozen=True, gc=False):
     """A running attempt asks for the next value of its work queue. `protocol.work_queue` describes the fields."""
 
     attempt: AttemptId
@@ -398,7 +402,7 @@ class _ValueRequested(Report, frozen=True, gc=False):
     next_labels: tuple[str, ...] = ()
 
 
-class _ChangedReads(msgspec.Struct, frozen=True, gc=False):
+class ChangedReads(msgspec.Struct, frozen=True, gc=False):
     """The files that a cached result's task read or wrote, and that have changed or could not be compared."""
 
     changed: tuple[str, ...] = ()
@@ -414,7 +418,7 @@ class ArtifactsChecked(Report, frozen=True, gc=False):
     round: int
     task: str
     items: tuple[tuple[int, bool], ...]  # (item index, whether all artifacts of its cached result are intact)
-    reads: dict[int, _ChangedReads] = {}  # by item index
+    reads: dict[int, ChangedReads] = {}  # by item index
 
 
 class Recovered(Report, frozen=True, gc=False):
@@ -434,7 +438,7 @@ class Recovered(Report, frozen=True, gc=False):
     store_id: str = ""
 
 
-class _CommitsLost(Report, frozen=True, gc=False):
+class CommitsLost(Report, frozen=True, gc=False):
     """The database has lost its latest commits. This report precedes `Recovered`.
 
     Attributes:
@@ -450,13 +454,13 @@ class _CommitsLost(Report, frozen=True, gc=False):
     store_id: str = ""
 
 
-class _TermBegan(Report, frozen=True, gc=False):
+class TermBegan(Report, frozen=True, gc=False):
     """A daemon has become the leader. `alive_at_ms` is the last time that a leader saved while tasks ran, or 0."""
 
     alive_at_ms: int
 
 
-class _ClockStepped(Report, frozen=True, gc=False):
+class ClockStepped(Report, frozen=True, gc=False):
     """The leader's wall clock was set forward by `by_ms`, or back if that is negative."""
 
     by_ms: int
@@ -470,13 +474,13 @@ class RecordsQueued(Report, frozen=True, gc=False):
     """An empty input. The daemon sends it to get a commit for its records (`plugins.interfaces.records`)."""
 
 
-class _TooManyNames(Report, frozen=True, gc=False):
+class TooManyNames(Report, frozen=True, gc=False):
     """The run numbers of up to `count` workflow names should leave memory."""
 
     count: int
 
 
-class _NamesFound(Report, frozen=True, gc=False):
+class NamesFound(Report, frozen=True, gc=False):
     """The daemon has read the highest run number of each `project/name` from the archive and the stored records.
 
     `unload_count` is the value of `State.unload_count` before that read. If it has changed since, the numbers may be
@@ -490,41 +494,41 @@ class _NamesFound(Report, frozen=True, gc=False):
 AnyReport = (
     ReplicaStarted
     | ReplicaSetUp
-    | _ProgressUnsaved
-    | _CheckpointFound
-    | _CheckpointsScanned
-    | _JobSubmitted
-    | _NvlinkUnavailable
-    | _PersonalSecretsFound
-    | _ProgramFailed
-    | _StacksJudged
-    | _DumpsRead
-    | _FailureArtifactsStored
-    | _TooManyNames
-    | _NamesFound
+    | ProgressUnsaved
+    | CheckpointFound
+    | CheckpointsScanned
+    | JobSubmitted
+    | NvlinkUnavailable
+    | PersonalSecretsFound
+    | ProgramFailed
+    | StacksJudged
+    | DumpsRead
+    | FailureArtifactsStored
+    | TooManyNames
+    | NamesFound
     | ReplicaExited
     | LaunchFailed
     | InventoryReported
     | NodePoolsReported
-    | _BatchPoolsReported
+    | BatchPoolsReported
     | QuotaAwaited
     | TimerFired
-    | _GpusIdle
-    | _AttentionChecked
-    | _DoubtFound
-    | _WarningFound
-    | _ServiceRestarted
-    | _ServiceLost
-    | _StepSeen
+    | GpusIdle
+    | AttentionChecked
+    | DoubtFound
+    | WarningFound
+    | ServiceRestarted
+    | ServiceLost
+    | StepSeen
     | OutputsReported
     | InputsRead
-    | _ValueRequested
+    | ValueRequested
     | CheckpointReported
     | ArtifactsChecked
     | Recovered
-    | _CommitsLost
-    | _TermBegan
-    | _ClockStepped
+    | CommitsLost
+    | TermBegan
+    | ClockStepped
     | Poke
     | RecordsQueued
 )

@@ -15,10 +15,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.core.spec import Gang, Resources, Task, _GangRole, _RoleProgram
+from ffd.core.spec import Gang, GangRole, Resources, RoleProgram, Task
 
-# The fields that `_RoleProgram` and `Task` have in common.
-OWN_FIELDS: Final = tuple(field for field in _RoleProgram.__struct_fields__ if field in Task.__struct_fields__)
+# The fields that `RoleProgram` and `Task` have in common.
+OWN_FIELDS: Final = tuple(field for field in RoleProgram.__struct_fields__ if field in Task.__struct_fields__)
 LED_LAUNCHERS: Final = ("mpi", "ray")  # they run the program on the first replica, which starts work on the others
 
 
@@ -36,7 +36,7 @@ def all_role_tasks(tasks: Iterable[Task]) -> list[Task]:
     return [each for task in tasks for each in role_tasks(task)]
 
 
-def role_task(task: Task, role: _GangRole | None) -> Task:
+def role_task(task: Task, role: GangRole | None) -> Task:
     """Return what one gang role runs as a task of its own, or `task` itself if `role` is None."""
     if role is None:
         return task
@@ -102,12 +102,12 @@ def join_roles(task: Task, parts: Sequence[Task]) -> Task:
     )
 
 
-def with_roles(gang: Gang, roles: tuple[_GangRole, ...]) -> Gang:
+def with_roles(gang: Gang, roles: tuple[GangRole, ...]) -> Gang:
     replicas = sum(role.replicas for role in roles)
     return replace(gang, replicas=replicas, is_single=replicas == 1, roles=roles)
 
 
-def largest_resources(roles: Iterable[_GangRole]) -> Resources:
+def largest_resources(roles: Iterable[GangRole]) -> Resources:
     """Return the request of the role whose replicas need the most GPUs, then CPUs, then memory."""
     return max(
         (role.resources for role in roles),

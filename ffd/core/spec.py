@@ -18,6 +18,12 @@ import msgspec
 
 from ffd.core.packed_env import artifact_destination, artifact_location, needs_wrapper, python_lock, python_request
 
+__all__ = [
+    "Cache", "Checkpoint", "Code", "Gang", "Need", "NeedOutcome", "OutputType", "Param", "ParamType", "Request",
+    "Resources", "Retry", "RunInput", "Spec", "SubworkflowCopy", "Task", "TaskKind", "Template", "Text", "Timeouts",
+    "Volume",
+]  # fmt: skip
+
 NeedOutcome = Literal["success", "not-failed", "failed", "done"]
 TaskKind = Literal["run", "command", "call", "sbatch"]
 _Launcher = Literal["none", "torchrun", "mpi", "ray"]
@@ -28,7 +34,7 @@ STORED_SCHEME: Final = "ffd://"
 RUN_SCHEME: Final = "run:"  # of an input that names another run's artifact
 S3_SCHEME: Final = "s3://"
 SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # distinguishes an external URI from a path
-_RUN_DIR_PREFIX: Final = re.compile(r"^\$(FFD_RUN_DIR|\{FFD_RUN_DIR\})(?=/|$)")  # expanded in `checkpoint.path`
+RUN_DIR_PREFIX: Final = re.compile(r"^\$(FFD_RUN_DIR|\{FFD_RUN_DIR\})(?=/|$)")  # expanded in `checkpoint.path`
 
 
 class Template(msgspec.Struct, frozen=True, tag="template", gc=False):
@@ -119,10 +125,10 @@ class Resources(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
 
 
 # What an `sbatch` task requests. Only the node that stands for Slurm's queue has this label and this taint.
-_SBATCH_RESOURCES: Final = Resources(node_labels=(("slurm-queue", "sbatch"),), tolerate=("only sbatch tasks",))
+SBATCH_RESOURCES: Final = Resources(node_labels=(("slurm-queue", "sbatch"),), tolerate=("only sbatch tasks",))
 
 
-class _GangRole(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
+class GangRole(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
     """A group of equal replicas in a gang. `Task.role_programs` says what they run."""
 
     name: str
@@ -147,9 +153,9 @@ class Gang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash
     success: Literal["all", "leader"] = "all"
     wait_ms: int = 0
     is_single: bool = False  # the workflow file asks for a gang of one replica, which gets the rendezvous variables
-    roles: tuple[_GangRole, ...] = ()  # in the order of their ranks; `replicas` is their sum
+    roles: tuple[GangRole, ...] = ()  # in the order of their ranks; `replicas` is their sum
 
-    def role_of(self, rank: int) -> _GangRole | None:
+    def role_of(self, rank: int) -> GangRole | None:
         """Return the gang role of a rank, or None if the gang has no roles or no such rank."""
         for role in self.roles:
             if 0 <= rank < role.replicas:
@@ -228,7 +234,7 @@ class Timeouts(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return min(self.idle_ms, self.step_ms) or self.idle_ms or self.step_ms
 
 
-class _Ranking(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class Ranking(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The best checkpoints by one output of their readers. Either `highest` or `lowest` says how many."""
 
     by: str
@@ -244,8 +250,8 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_in_run_dir: bool = False  # `path` starts with $FFD_RUN_DIR, which the runtime expands; never set before 0.5.0
     each: str = ""  # the pattern for the last file of each checkpoint, if other tasks can read the checkpoints
     keeps_all: bool = False  # a later task may read any of them, so a reader's success does not release one
-    keep: _Ranking | None = None  # the only scored checkpoints to keep
-    chosen_by: tuple[_Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the winners of these
+    keep: Ranking | None = None  # the only scored checkpoints to keep
+    chosen_by: tuple[Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the winners of these
     is_per_item: bool = False  # the runtime chooses the directories despite `path` (`compiler.checkpoints.per_item`)
     resume_after_timeout: bool = False  # the implied retry also covers `timeout.run`
 
@@ -285,7 +291,7 @@ class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return bool(self.key or self.files or self.version)
 
 
-class _Probe(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class Probe(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The readiness check of a service: an HTTP GET of `path`, or a TCP connection if `path` is empty."""
 
     port: str  # one of the role's `ports`
@@ -293,7 +299,7 @@ class _Probe(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     lost_after_ms: int = 0  # how long a replica that was ready may fail the probe, or 0 if it is not probed again
 
 
-class _RoleProgram(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class RoleProgram(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """What the replicas of one gang role run. The fields up to `secrets` replace the task's fields of those names.
 
     They are complete: `env`, for example, includes the task's variables, and the entries for `python` and `inputs`.
@@ -312,7 +318,7 @@ class _RoleProgram(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     file_names: dict[str, Template] = {}
     secrets: dict[str, str] = {}
     ports: tuple[str, ...] = ()  # names; the runtime assigns the numbers
-    ready: _Probe | None = None
+    ready: Probe | None = None
     restart_count: int = 0  # how often each replica of a service may restart in place
     resources_by_gpus: tuple[Resources, ...] = ()  # as in `Task`
 
@@ -369,7 +375,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     request_fields: dict[str, Text] = {}
     resources_by_gpus: tuple[Resources, ...] = ()  # `resources` with the runtime's defaults, by per-item GPU count
     stored_on_failure: tuple[str, ...] = ()  # the names of the artifacts with `store_on_failure`
-    role_programs: dict[str, _RoleProgram] = {}  # by the names in `gang.roles`
+    role_programs: dict[str, RoleProgram] = {}  # by the names in `gang.roles`
     # The dependencies that the author listed, as opposed to inferred ones. Set only where a cache key may need them.
     written_needs: tuple[str, ...] = ()
     optional_checkpoint: tuple[str, ...] = ()  # the names of the artifacts with that field
@@ -445,7 +451,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return self.kind == "run" and not self.script
 
 
-class _CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The fan-out of a sub-workflow whose `foreach` list is known only at run time.
 
     The run copies the sub-workflow's tasks once per list element. See `core.workflow.copies.computed_copies`.
@@ -468,7 +474,7 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     shares_run_dir: bool | None = None  # the field `share_run_dir`, if it is set and the sub-workflow is repeated
     results: dict[str, str] = {}  # a key such as `loss` or `model.uri` -> expression, which is evaluated on reading
     max_parallel: int = 0  # how many copies of `task` may be in progress; 0 means unlimited
-    template: _CopyTemplate | None = None  # set if this copy never runs, and stands for those of a computed list
+    template: CopyTemplate | None = None  # set if this copy never runs, and stands for those of a computed list
     template_prefix: str = ""  # if it was made from a template, the prefix of its entries in `Workflow.params`
     generation: int = 0  # how often the computed value at this position has changed, each time with a new directory
     variables: dict[str, Any] = {}  # its `item` and `matrix.<key>`, if the list was known at submission
@@ -479,14 +485,14 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
         return self.has_run_dir or self.shares_run_dir is not None
 
 
-class _Result(msgspec.Struct, frozen=True, gc=False):
+class Result(msgspec.Struct, frozen=True, gc=False):
     """A value that a workflow gives to its parent. See `compiler.subworkflows.results`."""
 
     source: str  # a CEL expression
     type: OutputType
 
 
-class _RunResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class RunResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """An entry of the main workflow's top-level `outputs`. See `core.trials.run_results`."""
 
     source: str = ""  # a CEL expression, as written before sub-workflows were inlined
@@ -530,9 +536,9 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     rules: int = 1  # version of the semantics (see `_keeps_values` and `Dag.is_failure_allowed`)
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
     code: Code | None = None
-    results: dict[str, _Result] = {}  # the top-level `outputs` of a sub-workflow
+    results: dict[str, Result] = {}  # the top-level `outputs` of a sub-workflow
     after: str = ""  # a reference to the run that must succeed first, which is resolved at submission
-    run_results: dict[str, _RunResult] = {}  # the top-level `outputs` of a main workflow
+    run_results: dict[str, RunResult] = {}  # the top-level `outputs` of a main workflow
     is_python: bool = False  # `@ffd.workflow` submitted it, so its expressions keep the order of a dict's keys
     has_selected_dicts: bool = False  # that has mattered for a `matrix` or a sub-workflow's argument at submission
     source: bytes = b""  # the submitted files, which comparisons ignore; see `core.repeats.source_files`
@@ -550,8 +556,8 @@ IMPLIED_RETRY: Final = Retry(window_ms=6 * 3_600_000, is_implied=True)  # of a t
 SEMANTICS_VERSION: Final = 3
 WHOLE_SNAPSHOT: Final = "."  # the entry of `Workflow.file_digests` that covers all files of a code snapshot
 SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
-_MINIMIZE_LABEL: Final = "ffd-minimize"  # a workflow label whose value, TASK.OUTPUT, ranks the trials of a sweep
-_MAXIMIZE_LABEL: Final = "ffd-maximize"
+MINIMIZE_LABEL: Final = "ffd-minimize"  # a workflow label whose value, TASK.OUTPUT, ranks the trials of a sweep
+MAXIMIZE_LABEL: Final = "ffd-maximize"
 
 _EMPTY: dict[str, Any] = {}
 _DICT_FIELDS = (

@@ -47,7 +47,7 @@ from ffd.daemon.write_path import restores
 from ffd.errors import PluginError, Refusal, WrongSettings
 from ffd.host import open_files
 from ffd.host.config.settings import Settings
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.store_snapshots import snapshot_of
@@ -190,7 +190,7 @@ async def running(
     slow_imports.load_daemon_modules()
     capabilities = _capabilities(settings)  # reject an unknown runtime at startup instead of at the first election
     check_runtime(settings)
-    runtime_type = _registry.find("runtime", settings.daemon.runtime)
+    runtime_type = registry.find("runtime", settings.daemon.runtime)
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, capabilities, stack)
         deps = msgspec.structs.replace(deps, lifetime=lifetime, runtime_type=runtime_type)
@@ -264,7 +264,7 @@ async def stored_state(settings: Settings) -> State:
     name = settings.daemon.store
     refuse_unfinished_restore(_common_plugin_args(settings)["state_dir"])
     async with _shielded_exit_stack() as stack:
-        store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
+        store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
         return State.load((await store.load(None)).rows, settings.limits, settings.scheduling)
 
 
@@ -282,7 +282,7 @@ async def check(settings: Settings) -> list[str]:
     from ffd.daemon.offline import fsck  # No daemon needs it.
 
     name = settings.daemon.store
-    _registry.find("store", name)  # explains an unknown name or a missing driver
+    registry.find("store", name)  # explains an unknown name or a missing driver
     async with AsyncExitStack() as stack:
         if snapshot := snapshot_of(name, _common_plugin_args(settings)["state_dir"], settings.of_plugin(name)):
             return await fsck.check(await stack.enter_async_context(snapshot), settings.limits)
@@ -318,7 +318,7 @@ async def _open_exclusively(
     """Open the named store and hold its leader lease, so that no daemon can write to it until `stack` is closed."""
     from ffd.daemon.offline.offline_lease import hold_offline_lease  # No daemon needs it.
 
-    store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
+    store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
     return store, await stack.enter_async_context(hold_offline_lease(store, owner, ttl_ms, SystemClock()))
 
@@ -345,7 +345,7 @@ async def _open(
         **_plugin_args(settings, capabilities.logs),
         "is_apart": _has_unshared_logs(settings, store, capabilities),
     }
-    logs = await _enter_plugin(stack, _registry.make("logs", capabilities.logs, logs_args))
+    logs = await _enter_plugin(stack, registry.make("logs", capabilities.logs, logs_args))
     blobs = open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"])
     series = open_series_files(logs, settings.limits, log)
     if "cold_logs" in settings.plugins or "archive" in settings.plugins:
@@ -369,7 +369,7 @@ async def _open(
         entropy=entropy,
         failpoints=Failpoints(),
         mint=mint,
-        make_runtime=lambda: _registry.make("runtime", runtime_name, runtime_args),
+        make_runtime=lambda: registry.make("runtime", runtime_name, runtime_args),
         owner=_owner(entropy),
         log=log,
         authority=CaBundle(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
@@ -422,7 +422,7 @@ async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, l
     has_warned = False
     while True:
         try:
-            store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
+            store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
             return store
         except WrongSettings as error:
             if error.code != "wrong_password" or clock.monotonic_ms() >= until_ms:
@@ -474,7 +474,7 @@ def _plugin_args(settings: Settings, plugin: str) -> dict[str, Any]:
 def check_runtime(settings: Settings) -> None:
     """Raise WrongSettings if the runtime could run no task. This opens no store, so a refusal migrates nothing."""
     daemon = settings.daemon
-    runtime = _registry.find("runtime", daemon.runtime)
+    runtime = registry.find("runtime", daemon.runtime)
     if optional.supports(runtime, optional.ChecksStart):
         address = daemon.advertise_to_tasks or daemon.advertise or default_listener(daemon.listen)
         address = advertised_address(address, "daemon.advertise_to_tasks")
@@ -484,7 +484,7 @@ def check_runtime(settings: Settings) -> None:
 def _capabilities(settings: Settings) -> Capabilities:
     name = settings.daemon.runtime
     own_settings = settings.local if name == "local" else settings.of_plugin(name)
-    capabilities = optional.capabilities_of(_registry.find("runtime", name), own_settings)
+    capabilities = optional.capabilities_of(registry.find("runtime", name), own_settings)
     if images := _images(settings):
         capabilities = msgspec.structs.replace(capabilities, runs_images=True, identify_image=images.identity)
     inherits_terminal = capabilities.inherits_env and not settings._is_shared()
@@ -497,7 +497,7 @@ def _images(settings: Settings) -> Any:
     if not settings.local.containers or name not in ("local", "slurm"):
         return None
     parent = settings.of_plugin(name).work_path if name == "slurm" else settings.daemon.state_dir or default_state_dir()
-    return _registry.find("runtime", "local").images_type(
+    return registry.find("runtime", "local").images_type(
         settings.local.containers, str(Path(parent, "images").resolve())
     )
 
@@ -613,9 +613,9 @@ def _api(
 
 def _auth(settings: Settings) -> Auth:
     """Create an authenticator that accepts the Unix socket's owner, `daemon.tokens_file` and `oidc.issuers`."""
-    auth: Auth = _registry.make("auth", "local", {"is_shared": settings._is_shared()})
+    auth: Auth = registry.make("auth", "local", {"is_shared": settings._is_shared()})
     if settings.daemon.tokens_file:
-        auth = _registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": auth})
+        auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": auth})
     if "oidc" in settings.plugins and settings.plugins["oidc"].issuers:
-        auth = _registry.make("auth", "oidc", {"settings": settings.plugins["oidc"], "fallback": auth})
+        auth = registry.make("auth", "oidc", {"settings": settings.plugins["oidc"], "fallback": auth})
     return auth

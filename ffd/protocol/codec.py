@@ -52,13 +52,13 @@ from ffd.protocol.shapes import (
     LogBatch,
     LogChunk,
     LogLines,
+    NeededFileShape,
     RepeatSummary,
     RunSource,
     SnapshotHead,
     StoragePage,
     TaskInputs,
     WatchPage,
-    _NeededFile,
 )
 
 S = TypeVar("S", bound=msgspec.Struct)
@@ -125,7 +125,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     BarrierState: pages_pb2.BarrierState,
     Accepted: pages_pb2.Accepted,
     CodeRequest: workflows_pb2.CodeRequest,
-    _NeededFile: workflows_pb2.NeededFile,
+    NeededFileShape: workflows_pb2.NeededFile,
     Done: pages_pb2.Done,
     Restarted: workflows_pb2.Restarted,
     Tagged: workflows_pb2.Tagged,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+__all__ = ["ComparedRun", "Difference", "RunDiff", "Unknown"]
+
 
 class ComparedRun(msgspec.Struct, frozen=True):
     """One of the two runs of a comparison."""

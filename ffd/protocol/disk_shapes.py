@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+__all__ = ["DiskUsage", "KeptOnClaim", "RunFiles"]
+
 
 class KeptOnClaim(msgspec.Struct, frozen=True):
     """A directory on a Kubernetes volume claim in which `checkpoint.each` keeps links to a run's checkpoints.

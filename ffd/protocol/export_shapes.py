@@ -10,6 +10,8 @@ from ffd.core.pages import Page
 if TYPE_CHECKING:
     from ffd.plugins.event_sink import SinkSettings
 
+__all__ = ["ExportControl", "SinkStatus"]
+
 
 class SinkStatus(Page, frozen=True, kw_only=True):
     """The progress and problems of one event sink."""
@@ -31,7 +33,7 @@ class SinkStatus(Page, frozen=True, kw_only=True):
     last_gap: str = ""
 
 
-class _NoticeSink(NamedTuple):
+class NoticeSink(NamedTuple):
     """A sink that sends notices. `next_at_ms` is when it will send one user's unsent news, or 0 if there is none."""
 
     settings: SinkSettings
@@ -44,7 +46,7 @@ class ExportControl(Protocol):
 
     def statuses(self) -> list[SinkStatus]: ...
 
-    def _notice_sinks(self, user: str) -> list[_NoticeSink]: ...
+    def _notice_sinks(self, user: str) -> list[NoticeSink]: ...
 
     async def replay(
         self, name: str, after: str, since_at_ms: int, write: Callable[[Mapping[str, bytes | None]], Awaitable[None]]

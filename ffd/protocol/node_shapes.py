@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+__all__ = ["AwaitedNode", "NodeFailureReport", "NodeFailures"]
+
 
 class NodeFailures(msgspec.Struct, frozen=True, kw_only=True):
     """The failures of one node in a period. The node may have left the cluster since.

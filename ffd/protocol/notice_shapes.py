@@ -6,9 +6,11 @@ from collections.abc import Mapping
 
 import msgspec
 
+__all__ = ["NoticeDelivery", "NoticePage", "RunWish"]
+
 NOTICE_KINDS = ("start", "problem", "end")
-_KINDS_HINT = f"use some of {', '.join(NOTICE_KINDS)}, or only none"
-_NOTIFY_LABEL = "ffd-notify"  # has the kinds of news that a run's submitter gets, such as `problem,end`
+KINDS_HINT = f"use some of {', '.join(NOTICE_KINDS)}, or only none"
+NOTIFY_LABEL = "ffd-notify"  # has the kinds of news that a run's submitter gets, such as `problem,end`
 
 
 class RunWish(msgspec.Struct, frozen=True):
@@ -54,20 +56,20 @@ class NoticePage(msgspec.Struct, frozen=True):
     deliveries: tuple[NoticeDelivery, ...] = ()
 
 
-def _label_kinds(label: str) -> tuple[str, ...]:
+def label_kinds(label: str) -> tuple[str, ...]:
     """Return the kinds that a value of the label `ffd-notify` names, without any other words."""
     words = [word.strip() for word in label.split(",")]
     return tuple(kind for kind in NOTICE_KINDS if kind in words)
 
 
-def _is_wish(label: str) -> bool:
+def asks_for_notices(label: str) -> bool:
     """Return whether a value of the label `ffd-notify` asks for some notices or for none, unlike `team-channel`."""
-    return bool(_label_kinds(label)) or label.strip() == "none"
+    return bool(label_kinds(label)) or label.strip() == "none"
 
 
-def _label_warnings(labels: Mapping[str, str]) -> tuple[str, ...]:
+def label_warnings(labels: Mapping[str, str]) -> tuple[str, ...]:
     """Return a warning if the label `ffd-notify` has a word that would be ignored."""
-    words = {word.strip() for word in labels.get(_NOTIFY_LABEL, "none").split(",")}
+    words = {word.strip() for word in labels.get(NOTIFY_LABEL, "none").split(",")}
     if unknown := sorted(words - {*NOTICE_KINDS, "none"}):
-        return (f"the label {_NOTIFY_LABEL} has the unknown value {unknown[0][:80]!r}; {_KINDS_HINT}",)
+        return (f"the label {NOTIFY_LABEL} has the unknown value {unknown[0][:80]!r}; {KINDS_HINT}",)
     return ()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+__all__ = ["FileRemoval", "Removal"]
+
 
 class Removal(msgspec.Struct, frozen=True):
     """What happened to a run that a user asked to delete, and what stays.

@@ -7,6 +7,8 @@ import msgspec
 from ffd.core.pages import WorkflowPage
 from ffd.protocol.schedule_shapes import SchedulePage
 
+__all__ = ["AuditEntry", "AuditPage", "RoleBinding", "RoleChange", "RoleList", "UserPage", "Verdict"]
+
 
 class RoleBinding(msgspec.Struct, frozen=True):
     """A role that a user or a group has in a project and its subprojects.

@@ -6,11 +6,13 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.causes import old_messages as _old_messages
+from ffd.core.causes import old_messages
+
+__all__ = ["ScheduleList", "SchedulePage", "ScheduleRun", "ScheduleSource", "Timetable"]
 
 OVERLAP_POLICIES = ("skip", "allow", "replace")
 DEFAULT_CATCH_UP_MS = 12 * 3_600_000
-_NEVER = "never"  # the `cron` of a schedule without times
+NEVER = "never"  # the `cron` of a schedule without times
 
 
 class Timetable(msgspec.Struct, frozen=True):
@@ -125,7 +127,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
     release: str = ""
 
     def __post_init__(self) -> None:
-        if _old_messages.is_paused_by_user_before_0_6(self.paused):
+        if old_messages.is_paused_by_user_before_0_6(self.paused):
             msgspec.structs.force_setattr(self, "is_paused_by_user", True)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+__all__ = ["KeyRotation", "SecretList", "SecretPage"]
+
 SECRET_BYTES = 64 << 10  # the size limit of a value; Linux allows 128 KiB for an environment variable
 
 

@@ -8,6 +8,8 @@ import msgspec
 
 from ffd.core.pages import Page
 
+__all__ = ["Count", "Milliseconds", "NonFinite", "PointBatch", "Series", "SeriesPage", "SeriesQuery"]
+
 MIN_POINTS_COUNT = 8  # the smallest number of points that a series can be reduced to
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]

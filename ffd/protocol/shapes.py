@@ -12,10 +12,16 @@ import msgspec
 from ffd.core.pages import EventPage, InputPage, PublicEvent
 from ffd.protocol.role_shapes import RoleBinding
 
+__all__ = [
+    "BarrierState", "CacheDropped", "CachedResults", "Caller", "CodeRequest", "EventBatch", "LogBatch", "LogChunk",
+    "LogLines", "RepeatSummary", "RunSource", "SnapshotHead", "StagingState", "StoragePage", "Submission",
+    "SubmitResult", "TaskInputs", "WatchPage",
+]  # fmt: skip
+
 PENDING_CODE = "pending"  # as `Submission.code` in a dry run, stands for a snapshot that has not been uploaded
-_SHELL_LABEL = "ffd-shell"  # marks the workflows of `ffd shell`
-_FROM_LABEL = "ffd-from"  # names the run that a run repeats
-_SCHEDULE_LABEL = "schedule"  # names the schedule that started a run
+SHELL_LABEL = "ffd-shell"  # marks the workflows of `ffd shell`
+FROM_LABEL = "ffd-from"  # names the run that a run repeats
+SCHEDULE_LABEL = "schedule"  # names the schedule that started a run
 
 
 class Submission(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,7 +80,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
 
     def _for_schedule(self, name: str) -> Submission:
         """Add a schedule's label. A dry run then accepts inputs that name runs which do not exist yet."""
-        return msgspec.structs.replace(self, labels={**self.labels, _SCHEDULE_LABEL: name})
+        return msgspec.structs.replace(self, labels={**self.labels, SCHEDULE_LABEL: name})
 
 
 class RunSource(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +120,9 @@ class _NeededFile(msgspec.Struct, frozen=True):
     role: str
     python_minor: int = 0
     may_appear: bool = False
+
+
+NeededFileShape = _NeededFile  # The class keeps its name, which is a name in the OpenAPI description.
 
 
 class CodeRequest(msgspec.Struct, frozen=True):

@@ -8,6 +8,8 @@ from msgspec import Meta
 
 from ffd.core.pages import Page
 
+__all__ = ["Number", "StackFrame", "StackGroup", "StackKind", "StackMember", "StackReport"]
+
 Number = Annotated[int, Meta(ge=-1, lt=1 << 31)]
 StackKind = Literal["main", "child", "thread"]
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ffd.sdk import run_calls
-from ffd.sdk.calls import Calls, _private_calls, _with_saved_state, calls_to, iterate_async, join
+from ffd.sdk.calls import Calls, calls_to, iterate_async, join, private_calls, with_saved_state
 from ffd.sdk.results.run_results import Results
 from ffd.sdk.run_calls import LOG_BYTES, Outputs, RunCalls, Source
 from ffd.sdk.table import Table, item_row, task_row
@@ -61,7 +61,7 @@ def connect(
 
     The connection is opened on the first request, so call this function without `await`.
     """
-    calls = _private_calls(state, address, project) if state else calls_to(address, token, project)
+    calls = private_calls(state, address, project) if state else calls_to(address, token, project)
     return Daemon(calls, no_cache, code)
 
 
@@ -96,17 +96,17 @@ class Daemon:
 
         See `Run.notify` for `on`.
         """
-        return await join(run_calls._notify(self._calls, on, mine=mine))
+        return await join(run_calls.notify(self._calls, on, mine=mine))
 
     async def run(self, ref: str | int) -> Run:
         """Look up an existing workflow on this daemon. See `ffd.run` for the accepted references."""
-        return Run(await join(run_calls.find(_with_saved_state(self._calls), str(ref))))
+        return Run(await join(run_calls.find(with_saved_state(self._calls), str(ref))))
 
     async def runs(
         self, name: str = "", *, state: str = "", limit: int = 100, labels: Mapping[str, str] | None = None
     ) -> list[Run]:
         """List this daemon's workflows, newest first. See `ffd.runs` for the arguments."""
-        calls = _with_saved_state(self._calls)
+        calls = with_saved_state(self._calls)
         pages = await join(run_calls.newest(calls, name, state, limit, labels))
         return [Run(RunCalls(calls, page["id"], page["handle"])) for page in pages]
 
@@ -138,7 +138,7 @@ class Run:
 
     async def doubts(self) -> list[str]:
         """Return the warnings that a result may not be the one that you asked for. A healthy run has none."""
-        return run_calls._doubt_texts(await join(self._calls.get()))
+        return run_calls.doubt_texts(await join(self._calls.get()))
 
     async def results(self) -> Results:
         """Return the run's results by name. See `ffd.Run.results`."""

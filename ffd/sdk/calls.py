@@ -22,7 +22,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
-from ffd._portable import contexts as _contexts
+from ffd._portable import contexts
 from ffd._portable.addresses import FORMS, split_address
 from ffd._portable.contexts import check_token, resolve
 from ffd._portable.credentials import TokenSource
@@ -34,7 +34,7 @@ from ffd.sdk.http.retry_after import RateLimited, delay_after
 from ffd.sdk.retry import delays_s, within
 from ffd.sdk.target import Target
 from ffd.sdk.task_api.lines import notice
-from ffd.sdk.thread import LoopThread, _wait_for_result
+from ffd.sdk.thread import LoopThread, wait_for_result
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ class Calls:
         self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
         self._reached = False
         self._printed_notes: set[str] = set()
-        self._config: _contexts.Config | None = None  # the configuration that the arguments come from
+        self._config: contexts.Config | None = None  # the configuration that the arguments come from
 
     def variables(self) -> dict[str, Any]:
         """Return the request field with this process's environment variables. Only the user's own daemon gets it."""
@@ -194,7 +194,7 @@ class Calls:
     def _handle_error_response(self, response: Answer) -> FfdError:
         problem = parse_problem(response.status, response.body, response._retry_after)
         if problem.get("faults"):
-            problem.update(detail="\n".join(_format_validation_error(error) for error in problem["faults"]), hint="")
+            problem.update(detail="\n".join(format_validation_error(error) for error in problem["faults"]), hint="")
         if problem["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):
             problem["hint"] = (
                 "a task token cannot be used to manage workflows; pass a user's token to ffd.connect(token=...)"
@@ -232,7 +232,7 @@ def _url(path: str, query: dict[str, Any]) -> str:
     return f"{path}?{urlencode(params, doseq=True)}" if params else path
 
 
-def _format_validation_error(error: dict[str, Any]) -> str:
+def format_validation_error(error: dict[str, Any]) -> str:
     """Format a validation error as one line, e.g. `tasks.a.rnu (line 3): unknown field; did you mean run?`."""
     location = f"{error.get('file', '')} line {error.get('line', 0)}".lstrip()
     prefix = f"{error.get('path', '')} ({location}): ".lstrip()
@@ -253,10 +253,10 @@ def calls_to(address: str, token: str, project: str) -> Calls:
     Empty arguments default to the configuration that the `ffd` command would use.
     """
     config = resolve({"address": address, "project": project})
-    return _calls_for(config, token)
+    return calls_for(config, token)
 
 
-def _calls_for(config: _contexts.Config, token: str) -> Calls:
+def calls_for(config: contexts.Config, token: str) -> Calls:
     if not token and not (os.environ.get("FFD_TASK") and config.token.origin.startswith("environment")):
         token = config.token.text
     full_address = config.address.text
@@ -277,34 +277,34 @@ def _calls_for(config: _contexts.Config, token: str) -> Calls:
         return _calls[key]
 
 
-def _private_calls(state_dir: str | os.PathLike[str], address: str, project: str) -> Calls:
+def private_calls(state_dir: str | os.PathLike[str], address: str, project: str) -> Calls:
     """Return the client for the daemons of this state directory."""
     if address:
         raise Refusal("pass either `address` or `state`, because each of them selects a daemon", field="state")
-    if _is_standalone():
+    if is_standalone():
         raise Refusal("`state` needs all of ffd, but this is its standalone SDK", code="unsupported", field="state")
     from ffd.sdk.installed.saved_reads import private_config
 
-    return _calls_for(private_config(os.fspath(state_dir), project), "")
+    return calls_for(private_config(os.fspath(state_dir), project), "")
 
 
-def _with_saved_state(calls: Calls) -> Calls:
+def with_saved_state(calls: Calls) -> Calls:
     """Return a client that reads the saved state while no daemon runs, if that is possible, and otherwise `calls`."""
-    if calls._config is None or calls._config.chosen or _is_standalone():
+    if calls._config is None or calls._config.chosen or is_standalone():
         return calls
     from ffd.sdk.installed.saved_reads import with_saved_state
 
     return with_saved_state(calls, calls._config)
 
 
-def _is_standalone() -> bool:
+def is_standalone() -> bool:
     """Return whether this is a copy of the SDK without the rest of ffd."""
     return not os.path.isdir(os.path.join(os.path.dirname(__file__), "installed"))
 
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in the background thread, and block until it returns. Ctrl-C cancels the coroutine."""
-    return _wait_for_result(_loop_thread().submit(work))
+    return wait_for_result(_loop_thread().submit(work))
 
 
 async def join(work: Coroutine[Any, Any, T]) -> T:

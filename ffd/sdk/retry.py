@@ -57,7 +57,7 @@ async def within(timeout_s: float | None, work: Coroutine[Any, Any, T]) -> T:
             await asyncio.wait({task})
 
 
-def _long_poll_s(timeout_s: float) -> int:
+def long_poll_s(timeout_s: float) -> int:
     """Return how long the daemon may hold a request so that it responds before `timeout_s`, or 0 if that is too short.
 
     A request that times out loses its connection, which costs a TLS handshake.

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import html
 import os
-import traceback as _traceback
+import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from ffd.errors import FfdError, Refusal
 from ffd.sdk import run_calls
-from ffd.sdk.calls import Calls, _calls_for, _is_standalone, _private_calls, _with_saved_state, calls_to, iterate, wait
+from ffd.sdk.calls import Calls, calls_for, calls_to, is_standalone, iterate, private_calls, wait, with_saved_state
 from ffd.sdk.results.run_results import Results
 from ffd.sdk.run_calls import LOG_BYTES, Outputs, Page, RunCalls, RunFailed, Source
 from ffd.sdk.table import Table, item_row, task_row
@@ -110,14 +110,14 @@ def connect(
     Raises:
         Refusal: If the address or token is malformed.
     """
-    calls = _private_calls(state, address, project) if state else calls_to(address, token, project)
+    calls = private_calls(state, address, project) if state else calls_to(address, token, project)
     return Daemon(calls, no_cache, code)
 
 
 def _refuse_during_import(source: Source) -> None:
     """Refuse to execute a workflow while its own file is being imported. Each of its tasks would start another run."""
     module = getattr(getattr(source, "_function", None), "__globals__", {})
-    for frame, _ in _traceback.walk_stack(None):
+    for frame, _ in traceback.walk_stack(None):
         if frame.f_globals is module and frame.f_code.co_name == "<module>" and module["__name__"] != "__main__":
             raise Refusal(
                 f"{frame.f_code.co_filename} executes its workflow whenever it is imported, as it is by each task",
@@ -158,12 +158,12 @@ class Daemon:
         """Run a workflow to its end. See `ffd.execute`."""
         _refuse_during_import(source)
         all_params = {**(params or {}), **more_params}
-        if _is_standalone():  # It cannot start a daemon.
+        if is_standalone():  # It cannot start a daemon.
             return self.submit(source, params=all_params)._wait_or_cancel()
         from ffd.sdk.installed.foreground_run import run_to_end
 
         config, workflow, handle = run_to_end(self._calls, source, all_params, self._no_cache, self._code)
-        run = Run(RunCalls(_with_saved_state(_calls_for(config, "")), workflow, handle))
+        run = Run(RunCalls(with_saved_state(calls_for(config, "")), workflow, handle))
         if run.state != "succeeded":
             raise RunFailed(run.why(), hint=f"run `ffd describe {handle}` for details")
         return run
@@ -173,17 +173,17 @@ class Daemon:
 
         See `Run.notify` for `on`.
         """
-        return wait(run_calls._notify(self._calls, on, mine=mine))
+        return wait(run_calls.notify(self._calls, on, mine=mine))
 
     def run(self, ref: str | int) -> Run:
         """Look up an existing workflow on this daemon. See `ffd.run` for the accepted references."""
-        return Run(wait(run_calls.find(_with_saved_state(self._calls), str(ref))))
+        return Run(wait(run_calls.find(with_saved_state(self._calls), str(ref))))
 
     def runs(
         self, name: str = "", *, state: str = "", limit: int = 100, labels: Mapping[str, str] | None = None
     ) -> list[Run]:
         """List this daemon's workflows, newest first. See `ffd.runs` for the arguments."""
-        calls = _with_saved_state(self._calls)
+        calls = with_saved_state(self._calls)
         pages = wait(run_calls.newest(calls, name, state, limit, labels))
         return [Run(RunCalls(calls, page["id"], page["handle"]), page) for page in pages]
 
@@ -222,7 +222,7 @@ class Run:
     @property
     def doubts(self) -> list[str]:
         """The warnings that a result may not be the one that you asked for. A healthy run has none."""
-        return run_calls._doubt_texts(self._seen())
+        return run_calls.doubt_texts(self._seen())
 
     @property
     def results(self) -> Results:
@@ -384,7 +384,7 @@ class Run:
             title, tasks = f"{self.handle} {self.state}", self.tasks._repr_html_()
         except FfdError as error:
             title, tasks = f"{self!r}: {error.message}", ""
-        doubts = "".join(f"<p>warning: {html.escape(text)}</p>" for text in run_calls._doubt_texts(self._page))
+        doubts = "".join(f"<p>warning: {html.escape(text)}</p>" for text in run_calls.doubt_texts(self._page))
         return f"<b>{html.escape(title)}</b>{tasks}{doubts}"
 
 

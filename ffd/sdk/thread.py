@@ -20,15 +20,15 @@ T = TypeVar("T")
 STOP_S = 1.0
 # A signal does not wake the main thread if it comes just before that thread blocks, or if another thread takes it.
 # Python then runs the handler only after the wait, so an unlimited wait must wake up this often to notice Ctrl-C.
-_SIGNAL_CHECK_S = 0.25
+SIGNAL_CHECK_S = 0.25
 
 
-def _wait_for_result(future: Future[T]) -> T:
+def wait_for_result(future: Future[T]) -> T:
     """Block until a coroutine's future is done, and return its result. Ctrl-C cancels the coroutine."""
     try:
         while not future.done():
             with suppress(concurrent.futures.TimeoutError):
-                future.exception(_SIGNAL_CHECK_S)
+                future.exception(SIGNAL_CHECK_S)
         return future.result()
     except BaseException:
         future.cancel()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ffd.compiler import Fault, clean, render
-from ffd.core import text as _text
+from ffd.core import text
 from ffd.errors import Refusal
 
 MAX_LISTED_ERRORS = 50
@@ -77,7 +77,7 @@ class _OneLine(list[str]):
 
 def suggest_similar(word: str, known: Iterable[str]) -> str:
     """Return a hint that suggests the closest known name, or "" if none is close."""
-    return _text.did_you_mean(word, known, template="`{}`")
+    return text.did_you_mean(word, known, template="`{}`")
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:

@@ -85,7 +85,7 @@ class _RunningAttempt(msgspec.Struct, gc=False):
     signal: int = 0  # the signal that will end the attempt, or 0 if no stop was requested
     ends_at_ms: int = 0  # when the attempt will exit unless it is stopped
     saved_ms: int = 0  # how much of its run time the attempt has saved in checkpoints
-    roles: tuple[ef._RoleLaunch, ...] = ()
+    roles: tuple[ef.RoleLaunch, ...] = ()
 
 
 class World:

@@ -43,7 +43,7 @@ from ffd.daemon.backend.engine import DaemonEngine
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.support.simulated_task import Behaviour
-from ffd.testing import builders as _builders
+from ffd.testing import builders
 from ffd.testing.simloop import simulate
 from ffd.testing.simulation import Process, World, crash_somewhere, settings, state_faults
 
@@ -221,7 +221,7 @@ async def _client(world: World, random: Random, number: int) -> None:
     assert compiled.spec is not None, compiled.faults
     project = PROJECTS[number % len(PROJECTS)]
     priority = Random(f"priority-{number}-{world.seed}").choice((300, 500, 700))  # an independent random stream
-    submit = _builders.submit(
+    submit = builders.submit(
         compiled.spec,
         by="sim",
         project=project,
@@ -252,7 +252,7 @@ async def _follow(world: World, awaited: int, project: str) -> None:
     spec = compile_document({"name": "follower", "tasks": {"t": {"command": ["true"]}}}).spec
     assert spec is not None
     key = f"after-{awaited}"
-    submit = _builders.submit(spec, by="sim", project=project, key=key, payload_digest=key, after=str(awaited))
+    submit = builders.submit(spec, by="sim", project=project, key=key, payload_digest=key, after=str(awaited))
     accepted = await _submit(world, submit)
     assert isinstance(accepted, Accepted)
     await asyncio.sleep(5.0)

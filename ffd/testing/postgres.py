@@ -23,7 +23,7 @@ from typing import Any
 
 import asyncpg
 
-from ffd.testing import ports as _ports
+from ffd.testing import ports
 
 USER = "ffd"
 PASSWORD = "s3cret"
@@ -188,7 +188,7 @@ def new_database(name: str) -> str:
 
 
 def free_port() -> int:
-    return _ports.free_ports(1)[0]
+    return ports.free_ports(1)[0]
 
 
 def _die_with_parent() -> None:

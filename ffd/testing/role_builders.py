@@ -7,19 +7,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from ffd.core.roles import largest_resources
-from ffd.core.spec import Gang, Resources, Task, _GangRole, _RoleProgram
+from ffd.core.spec import Gang, GangRole, Resources, RoleProgram, Task
 from ffd.testing.builders import task
 
 
 def with_roles(original: Task, **roles: tuple[int, Resources]) -> Task:
     """Give a task gang roles, each written as `name=(replicas, resources)`. The task keeps its topology."""
-    built = tuple(_GangRole(name, replicas, resources) for name, (replicas, resources) in roles.items())
+    built = tuple(GangRole(name, replicas, resources) for name, (replicas, resources) in roles.items())
     size = sum(role.replicas for role in built)
     return replace(
         original,
         gang=replace(original.gang, replicas=size, min_replicas=0, wait_ms=0, success="all", roles=built),
         resources=largest_resources(built),
-        role_programs=dict.fromkeys(roles, _RoleProgram("run", original.script)),
+        role_programs=dict.fromkeys(roles, RoleProgram("run", original.script)),
     )
 
 

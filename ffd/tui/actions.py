@@ -18,7 +18,7 @@ from ffd.display.budgets import awaited_after_drain
 from ffd.display.changed_run import changed_run_text
 from ffd.display.notices import wish_text
 from ffd.errors import Refusal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -98,7 +98,7 @@ async def _retry(client: Client, page: WorkflowPage, confirmed: str) -> str:
 
 
 def _retry_lines(preview: RetryPage) -> list[Text]:
-    return [_state_styles.line(line) for line in formatting.retry_lines(preview)]
+    return [state_styles.line(line) for line in formatting.retry_lines(preview)]
 
 
 async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
@@ -157,7 +157,7 @@ async def _preview_drain(client: Client, page: NodePage) -> Sequence[Text]:
 
 def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
     if not page.stops:
-        yield _state_styles.line("no tasks are running on this node")
+        yield state_styles.line("no tasks are running on this node")
     for stop in page.stops[:STOPS_SHOWN]:
         lost = f"loses {terminal.duration(stop.lost_ms)} of work" + ("" if stop.has_checkpoint else ", no checkpoint")
         destination = (
@@ -166,9 +166,9 @@ def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
             else f"would wait for {awaited_after_drain(stop)}"
         )
         name = formatting.attempt(stop) if stop.workflow else "another project's task"
-        yield _state_styles.line(f"stops {name}: {lost}; {destination}")
+        yield state_styles.line(f"stops {name}: {lost}; {destination}")
     if len(page.stops) > STOPS_SHOWN:
-        yield _state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
+        yield state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
 
 
 def run_label(page: WorkflowPage) -> str:

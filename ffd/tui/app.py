@@ -21,7 +21,7 @@ from textual.widgets import Input
 from ffd.core.pages import WorkflowPage
 from ffd.display import refs, terminal
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.feed import Feed
 from ffd.tui.screens.cluster import Daemon, Gpus, Nodes, Queue, Quotas, Shares
 from ffd.tui.screens.describe import Describe
@@ -109,7 +109,7 @@ class Dashboard(App[None], inherit_bindings=False):
         self._start = start
         self._run_command = run_command
         self.is_ascii = is_ascii
-        self._extra_filters: list[LineFilter] = [_state_styles.AsciiOnly()] if is_ascii else []
+        self._extra_filters: list[LineFilter] = [state_styles.AsciiOnly()] if is_ascii else []
 
     def get_line_filters(self) -> Sequence[LineFilter]:
         return [*super().get_line_filters(), *self._extra_filters]
@@ -205,7 +205,7 @@ class Dashboard(App[None], inherit_bindings=False):
         if not more and isinstance(self.screen, Frame):
             self.screen.say(first)
         else:
-            self.push_screen(Notice(first, [_state_styles.line(line) for line in more]))
+            self.push_screen(Notice(first, [state_styles.line(line) for line in more]))
 
     def action_my_runs(self) -> None:
         self.go("runs")

@@ -15,7 +15,7 @@ from ffd.core.pages import WorkflowPage
 from ffd.core.text import counted
 from ffd.display import formatting
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.actions import WORKFLOW_ACTIONS, run_label
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class BulkAction:
         """List the runs for the question. `note` says what the selection left out."""
         skipped = f"{len(self.skipped):,} more cannot be {VERBS[self.verb].past}" if self.skipped else ""
         names = ", ".join(map(run_label, self.runs))
-        return [_state_styles.line(text) for text in (note, skipped, names) if text]
+        return [state_styles.line(text) for text in (note, skipped, names) if text]
 
     async def apply(self, client: Client) -> str:
         """Send the requests. Return a summary, and a line for each run that was skipped, refused or warned of."""

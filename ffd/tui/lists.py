@@ -16,7 +16,7 @@ from ffd.display import formatting, terminal
 from ffd.display.gpu_phases import gpu_amount, phase_amount, reserved_text
 from ffd.display.measured_use import GPU
 from ffd.display.user_label import user_label
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.use_columns import use_column
 from ffd.tui.widgets.table import Column
 
@@ -286,7 +286,7 @@ SHARES = Listing(
         Column("WEIGHT", lambda page, now: f"{page.weight:g}", 6, worth=6, is_right=True),
         Column("SHARE", lambda page, now: f"{page.share * 100:.2f}%", 8, is_right=True),
         Column("DOMINANT", lambda page, now: page.dominant, 8, 12, worth=4),
-        Column("", _bar, BAR_COLUMNS, worth=3, style=lambda page: _state_styles.style("running")),
+        Column("", _bar, BAR_COLUMNS, worth=3, style=lambda page: state_styles.style("running")),
     ),
     "no tenants",
     "ffd share ls",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ffd.display import terminal
 from ffd.protocol.log_text import find_text
 from ffd.protocol.shapes import LogLines
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.log import Entry
 
 MAX_KEPT_MATCHES = 10_000
@@ -59,7 +59,7 @@ class LogSearch:
         for _, excerpt in find_text(data, self.words):
             self.count += 1
             if len(self.matches) < MAX_KEPT_MATCHES:
-                self.matches.append(Entry(head, _state_styles.DIM, terminal.cell(excerpt.expandtabs())))
+                self.matches.append(Entry(head, state_styles.DIM, terminal.cell(excerpt.expandtabs())))
 
     def summary(self) -> str:
         """Say how many lines match, and what the search has left out."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ffd.core.model import TERMINAL
 from ffd.display import refs
 from ffd.errors import Refusal
-from ffd.protocol.shapes import _SHELL_LABEL
+from ffd.protocol.shapes import SHELL_LABEL
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -27,7 +27,7 @@ async def shell_command(client: Client, target: refs.Target) -> ShellCommand:
     """
     workflow = await client.get(target.workflow)
     state, counts = workflow.state, workflow.counts
-    if _SHELL_LABEL in workflow.labels:
+    if SHELL_LABEL in workflow.labels:
         question = f"Open a new shell with the files of {workflow.handle}?" if state in TERMINAL else ""
         return ShellCommand(("shell", str(workflow.id)), question)
     ref, label = str(workflow.id), refs.format_ref(workflow.handle, target.task, target.item)

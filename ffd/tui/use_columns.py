@@ -9,7 +9,7 @@ from rich.style import Style
 
 from ffd.core.pages import ItemPage, TaskPage, UseValues
 from ffd.display.measured_use import CPU, GPU, GPU_MEMORY, RAM, Resource
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import Column
 
 TITLES = {GPU: "UTIL", GPU_MEMORY: "GPU MEM", CPU: "CPUS", RAM: "RAM"}
@@ -36,7 +36,7 @@ def use_column(
 
     def style(row: Any) -> Style:
         is_idle = resource is GPU and (percent := value(row)) is not None and percent < IDLE_PERCENT
-        return _state_styles.WARNING if is_idle else _state_styles.PLAIN
+        return state_styles.WARNING if is_idle else state_styles.PLAIN
 
     return Column(
         TITLES[resource],

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ffd.core.expr import ExprError
-from ffd.core.spec import _RUN_DIR_PREFIX, SCHEME
+from ffd.core.spec import RUN_DIR_PREFIX, SCHEME
 from ffd.core.workflow.checkpoints.owner import checkpoint_owner
 from ffd.core.workflow.checkpoints.retry_continue import has_run_with_checkpoints
 from ffd.core.workflow.copies.subworkflows import run_subdir
@@ -52,7 +52,7 @@ def managed_path(live: LiveWorkflow, name: str, number: int) -> str:
 
 def path_in_run_dir(live: LiveWorkflow, name: str, path: str) -> str:
     """Return a task's `path`, which starts with $FFD_RUN_DIR, relative to the directory of the `CheckpointRoot`."""
-    return f"{live.row.id}/run/{run_subdir(live.dag, name)}" + _RUN_DIR_PREFIX.sub("", path)
+    return f"{live.row.id}/run/{run_subdir(live.dag, name)}" + RUN_DIR_PREFIX.sub("", path)
 
 
 def _location(live: LiveWorkflow, name: str, number: int, root: CheckpointRoot) -> str:

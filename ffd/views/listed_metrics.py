@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from ffd.core.packed_env import metrics_fields
 from ffd.core.repetitions import is_finite_number, mean_of, repetition_names, setting_of, trial_variables
-from ffd.core.spec import _MINIMIZE_LABEL
+from ffd.core.spec import MINIMIZE_LABEL
 from ffd.core.trials.best_trial import BestTrial, best_trial, objective_of
 from ffd.core.trials.copies import copy_pages, mapped_copies
 from ffd.core.workflow.expr_context import foreach_values
@@ -152,7 +152,7 @@ def _summarize(task: MeasuredTask, numbers: list[Numbers], names: list[str], lab
         return {f"{name}.best": best[name] for name in names if name in best}
 
     objective = task.best.output
-    sign = 1 if _MINIMIZE_LABEL in labels else -1
+    sign = 1 if MINIMIZE_LABEL in labels else -1
     candidates = [setting for setting in settings if _column(setting, objective)]
     winner = min(candidates, key=lambda setting: sign * mean_of(_column(setting, objective)))
     ranked = [trial for trial in winner if objective in trial]

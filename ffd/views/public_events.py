@@ -21,7 +21,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.event_text import event_text, stuck_warning, warning_text
-from ffd.core.model import Cause, Origin, Place, Quota, _Doubt
+from ffd.core.model import Cause, Doubt, Origin, Place, Quota
 from ffd.core.pages import PublicEvent
 from ffd.core.quota.budgets import period_of
 from ffd.core.resources import in_units
@@ -128,7 +128,7 @@ def _origin(origin: Origin) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value != -1}
 
 
-def _doubt(doubt: _Doubt) -> dict[str, Any]:
+def _doubt(doubt: Doubt) -> dict[str, Any]:
     return {"kind": doubt.kind, "text": doubt.text, "task": doubt.task, "items": list(doubt.items)}
 
 

@@ -22,8 +22,7 @@ from ffd.api.connections.listen import Tls
 from ffd.api.limits import ApiLimits
 from ffd.api.submit import submission_compiler
 from ffd.cli.session import together
-from ffd.client import connection as _connection
-from ffd.client import history_client as _history_client
+from ffd.client import connection, history_client
 from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
 from ffd.client.connection import Connection
 from ffd.core.pages import DaemonPage
@@ -264,8 +263,8 @@ async def test_watcher_resumes_after_its_last_token(tmp_path: Path, monkeypatch:
 async def test_watcher_without_a_token_misses_nothing_during_a_disconnect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    has_position, decode = anyio.Event(), _history_client.from_proto
-    monkeypatch.setattr(_history_client, "from_proto", lambda *arguments: has_position.set() or decode(*arguments))
+    has_position, decode = anyio.Event(), history_client.from_proto
+    monkeypatch.setattr(history_client, "from_proto", lambda *arguments: has_position.set() or decode(*arguments))
     engine = ScriptedEngine(tmp_path)
     engine.commit({"kind": "Before", "workflow": 1})
     async with served(tmp_path, engine=engine) as daemon, daemon.client() as client, aclosing(client.watch()) as pages:
@@ -335,8 +334,8 @@ async def test_standby_redirects_each_client_to_a_matching_scheme(
 
 
 async def test_client_fails_over_from_a_hung_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_connection, "KEEPALIVE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(_connection, "KEEPALIVE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -368,8 +367,8 @@ async def test_unanswered_submit_warns_that_it_may_have_succeeded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The warning is kept even if the most recent error only says that the daemon is starting."""
-    monkeypatch.setattr(_connection, "KEEPALIVE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(_connection, "KEEPALIVE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -395,7 +394,7 @@ async def test_a_last_try_that_is_cut_short_does_not_hide_the_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     errors = [Unavailable("the blob store is down")]
-    monkeypatch.setattr(_connection.RetryBudget, "left_s", lambda budget: 30.0 if errors else 0.05)
+    monkeypatch.setattr(connection.RetryBudget, "left_s", lambda budget: 30.0 if errors else 0.05)
 
     async def fail_and_then_hang(*arguments: object, **options: object) -> None:
         if errors:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from ffd.core.model import AttemptId
 from ffd.core.pages import EventPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
-from ffd.protocol import codec as _codec
+from ffd.protocol import codec
 from ffd.protocol.codec import MESSAGES, from_proto, to_proto
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
@@ -76,7 +76,7 @@ def test_all_other_integers_have_64_bits() -> None:
 @pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
 def test_struct_and_message_have_the_same_fields(kind: type[msgspec.Struct]) -> None:
     """A TypeError here means that the struct and the message differ. Update ffd/proto/ffd/v1/pages.proto."""
-    assert len(_codec._plan(kind)) == len(msgspec.structs.fields(kind)) > 0
+    assert len(codec._plan(kind)) == len(msgspec.structs.fields(kind)) > 0
 
 
 def test_mismatched_field_raises_type_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,7 +104,7 @@ def test_invalid_json_error_names_the_field() -> None:
 
 def test_deeply_nested_json_is_rejected() -> None:
     with pytest.raises(Refusal):
-        _codec.decode_object(b'{"a":' + b"[" * 100_000 + b"]" * 100_000 + b"}", "params")
+        codec.decode_object(b'{"a":' + b"[" * 100_000 + b"]" * 100_000 + b"}", "params")
 
 
 def test_attempt_ids_round_trip() -> None:

@@ -15,7 +15,7 @@ from support.api.fake_replicas import FakeStream
 from support.api.scripted import Served, served
 
 from ffd.api import server_context
-from ffd.client import exec_client as _exec_client
+from ffd.client import exec_client
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
@@ -80,7 +80,7 @@ class OpenSession:
 @pytest.fixture(params=["exec", "port_forward"])
 def opened(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(server_context, "REAUTH_INTERVAL_S", 0.01)
-    monkeypatch.setattr(_exec_client, "TOKEN_POLL_S", 0.01)
+    monkeypatch.setattr(exec_client, "TOKEN_POLL_S", 0.01)
     monkeypatch.setenv("FFD_TOKEN_FILE", str(tmp_path / "token"))
     is_exec = request.param == "exec"
     first = pb.ExecRequest(replica=REPLICA) if is_exec else pb.PortForwardRequest(replica=REPLICA, port=80)

@@ -18,7 +18,7 @@ from ffd._portable.credentials import LoginFile
 from ffd.api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
 from ffd.api.connections.listen import GRPC_SCHEMES, parse_listen_address
 from ffd.api.limits import ApiLimits
-from ffd.client import connection as _connection
+from ffd.client import connection
 from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.host.config import settings
@@ -141,7 +141,7 @@ async def test_only_a_client_that_asks_gets_heartbeats(tmp_path: Path) -> None:
 
 
 async def test_a_client_returns_from_a_leader_that_it_cannot_reach(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_connection, "REDIRECT_CONNECT_S", 0.05)
+    monkeypatch.setattr(connection, "REDIRECT_CONNECT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:  # never completes a TLS handshake
         async with await Client.connect("https://127.0.0.1:1/ffd") as client:
             link = client._connection

@@ -36,7 +36,7 @@ from ffd.errors import Refusal
 from ffd.plugins.event_sink import SinkSettings
 from ffd.plugins.ports import INCLUDED, Grant, Principal
 from ffd.plugins.secrets.keys import KeyFile
-from ffd.protocol.export_shapes import SinkStatus, _NoticeSink
+from ffd.protocol.export_shapes import NoticeSink, SinkStatus
 from ffd.protocol.problem import from_grpc
 from ffd.protocol.role_shapes import Verdict
 
@@ -120,7 +120,7 @@ class MatrixEngine(ScriptedEngine):
 
         mail = SinkSettings(name="mail", kind="user-notices", url_file="url", domain="example.com")
         mail = msgspec.structs.replace(mail, addresses=dict.fromkeys(USERS, "user@example.com"))
-        return SimpleNamespace(statuses=list, replay=replay, _notice_sinks=lambda user: [_NoticeSink(mail, False, 0)])
+        return SimpleNamespace(statuses=list, replay=replay, _notice_sinks=lambda user: [NoticeSink(mail, False, 0)])
 
     def project_blobs(self) -> None:
         raise Refusal("there is no blob store", code="unsupported")

@@ -23,7 +23,7 @@ from ffd.errors import FfdError, Refusal, Unanswered, Unavailable
 from ffd.proto.ffd.v1 import exec_pb2
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
-from ffd.protocol import heartbeats as _heartbeats
+from ffd.protocol import heartbeats
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
@@ -138,14 +138,14 @@ async def test_an_unanswered_request_to_stop_is_not_repeated():
 @pytest.fixture
 def muted(monkeypatch):
     """Return a set. The sides that a test adds to it, "client" or "server", send no heartbeats."""
-    sides, send_heartbeats = set(), _heartbeats.Sender.send_heartbeats
+    sides, send_heartbeats = set(), heartbeats.Sender.send_heartbeats
 
     async def send_unless_muted(self, interval_s):
         if type(self._stream).__module__.removeprefix("grpclib.") not in sides:
             await send_heartbeats(self, interval_s)
 
-    monkeypatch.setattr(_heartbeats.Sender, "send_heartbeats", send_unless_muted)
-    monkeypatch.setattr(_heartbeats, "MIN_CHECK_S", 0.1)
+    monkeypatch.setattr(heartbeats.Sender, "send_heartbeats", send_unless_muted)
+    monkeypatch.setattr(heartbeats, "MIN_CHECK_S", 0.1)
     return sides
 
 
@@ -172,7 +172,7 @@ async def test_ctrl_c_ends_a_terminals_long_wait_for_a_silent_daemon(muted, forw
         yield exec_pb2.ExecRequest(stdin=b"\x03")
 
     muted.add("server")
-    monkeypatch.setattr(_heartbeats, "SESSION_MISSED_COUNT", 1 << 30)
+    monkeypatch.setattr(heartbeats, "SESSION_MISSED_COUNT", 1 << 30)
     first = exec_pb2.ExecRequest(replica={"ref": "llm", "task": "train"}, argv=["hang"], terminal={"rows": 24})
     async with forwarded.client() as client:
         with anyio.fail_after(60), pytest.raises(Unavailable, match="heartbeats stopped"):

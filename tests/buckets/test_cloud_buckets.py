@@ -33,7 +33,7 @@ from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.sdk.blob_store import transfer
 from ffd.sdk.http.keep_alive import ConnectionPool
-from ffd.testing.conformance import blobs as _blobs
+from ffd.testing.conformance import blobs
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 server, full = (
@@ -41,9 +41,9 @@ server, full = (
     partial(pytest.param, marks=pytest.mark.full),
 )  # fake-gcs-server takes minutes to build
 MULTIPART = (
-    _blobs.a_stream_is_stored_whole,
-    _blobs.a_failed_stream_changes_nothing,
-    _blobs.a_cancelled_write_changes_nothing,
+    blobs.a_stream_is_stored_whole,
+    blobs.a_failed_stream_changes_nothing,
+    blobs.a_cancelled_write_changes_nothing,
 )
 CHUNK_BYTES = 128 << 10
 LATE_THREAD = """
@@ -135,8 +135,8 @@ def doctor(table):
 @server
 @pytest.mark.parametrize(
     ("kind", "check"),
-    [(full if check is _blobs.a_long_listing_is_complete else pytest.param)(azurite, check) for check in _blobs.CHECKS]
-    + [full(fake_gcs, check) for check in _blobs.CHECKS if check not in MULTIPART],
+    [(full if check is blobs.a_long_listing_is_complete else pytest.param)(azurite, check) for check in blobs.CHECKS]
+    + [full(fake_gcs, check) for check in blobs.CHECKS if check not in MULTIPART],
 )
 def test_the_blob_store_conforms(kind, check, started, set_env, tmp_path):
     set_env(started(kind).env)

@@ -15,7 +15,7 @@ from support.cli.cli_network import Ffd, Network
 from ffd import __version__
 from ffd.cli.daemon_settings import settings_of
 from ffd.cli.session import Session
-from ffd.core import step as _step
+from ffd.core import step
 from ffd.core.pages import DaemonPage
 from ffd.errors import Refusal
 from ffd.plugins.auth.tokens import TokenAuth
@@ -140,7 +140,7 @@ def test_doctor_counts_gpus_and_survives_a_broken_tool(ffd: Ffd, home: Path, mon
 
 
 def test_version(ffd: Ffd) -> None:
-    is_compiled = not _step.__file__.endswith(".py")
+    is_compiled = not step.__file__.endswith(".py")
     core = "compiled core" if is_compiled else "plain Python core"
     assert ffd("version").stdout == f"ffd {__version__} (storage format 19), {core}\n"
     [check] = [entry for entry in json.loads(ffd("doctor", "-o", "json").stdout) if entry["check"] == "core"]

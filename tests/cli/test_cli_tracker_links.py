@@ -9,7 +9,7 @@ import anyio
 import pytest
 from support.cli import cli_network
 
-from ffd.client import tracker_links as _tracker_links
+from ffd.client import tracker_links
 from ffd.client.tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
@@ -119,7 +119,7 @@ def test_limits_and_errors_make_the_result_partial(monkeypatch):
     assert client.read_logs == {(item, 2, 0) for item in range(MAX_LOGS)}
     assert result.is_partial and result.facts()[-1][0] == "More runs"
     assert search(Logs({(0, 1, 0): Refusal("", code="forbidden")})).is_partial
-    monkeypatch.setattr(_tracker_links, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(tracker_links, "TIMEOUT_S", 0.01)
     assert search(Logs({(0, 1, 0): None})).is_partial
 
 

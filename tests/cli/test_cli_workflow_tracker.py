@@ -14,7 +14,7 @@ from ffd.cli import hints
 from ffd.cli.running.progress_text import describe_change
 from ffd.core import events as ev
 from ffd.core.lifecycle import ITEM
-from ffd.core.model import Origin, Result, _CacheMiss
+from ffd.core.model import CacheMiss, Origin, Result
 from ffd.core.pages import TaskPage
 from ffd.display.workflow_tracker import MISSES_SHOWN, WARNED, Change, Row, WorkflowTracker
 from ffd.views.public_events import public_event
@@ -51,7 +51,7 @@ def test_each_reason_for_a_cache_miss_is_reported_once_up_to_a_limit() -> None:
     tracker = WorkflowTracker("w.2", [task("a", fanout=True), task("b")])
 
     def miss(name: str, item: int, reason: str) -> list[str]:
-        event = public_event(1, 0, 0, ev.CacheMissed(1, name, _CacheMiss(item, reason)))
+        event = public_event(1, 0, 0, ev.CacheMissed(1, name, CacheMiss(item, reason)))
         return [describe_change(change, 0) for change in tracker.apply(event)]
 
     assert miss("a", 3, "x changed") == ["a[3] runs again: x changed"]

@@ -21,7 +21,7 @@ from ffd.daemon import bootstrap
 from ffd.host.config import settings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.ports import Node, NodeProblem
-from ffd.tui import lists as _lists
+from ffd.tui import lists
 
 EVIDENCE = "something is wrong"
 HEALTHY = Node("sick", "H100", 8, cpu_millis=64_000, memory_bytes=1 << 40)
@@ -90,7 +90,7 @@ class Site:
     async def check_views(self, case, is_sick):
         engine = self.running.daemon.engine
         (page,) = await self.client.nodes()
-        dashboard_row = [str(column.text(page, 0)) for column in _lists.NODES.columns]
+        dashboard_row = [str(column.text(page, 0)) for column in lists.NODES.columns]
         texts = {
             "nodes": await self.ffd("nodes"),
             "node": await self.ffd("nodes sick"),

@@ -13,7 +13,7 @@ from ffd.cli import main
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.host.config import settings
-from ffd.tui import lists as _lists
+from ffd.tui import lists
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.process]
 
@@ -50,7 +50,7 @@ async def test_every_view_shows_a_streak_until_an_uncordon(tmp_path_factory, nod
 
             texts = [await ffd(line) for line in ("nodes", f"nodes {node}", "nodes --failures")]
             texts.append(" ".join((await ffd(f"why job.{gates_count + 1}")).split()))
-            texts.append(" ".join(str(column.text(page, 0)) for column in _lists.NODES.columns))
+            texts.append(" ".join(str(column.text(page, 0)) for column in lists.NODES.columns))
             texts += [alert.text for alert in (await engine.overview(bool)).alerts if alert.node == node] or [""]
             for text in texts:
                 assert "tasks in a row failed within" in text and f"on GPU 1 of {node}" in text

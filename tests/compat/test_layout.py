@@ -1,7 +1,8 @@
-"""The layout follows the rule for private names in docs/reference/stability.md."""
+"""The layout follows the rules for names in docs/reference/stability.md and contributing/changes.md."""
 
 from __future__ import annotations
 
+import ast
 from collections import Counter
 from pathlib import Path
 
@@ -18,6 +19,43 @@ MODULES = {
 
 def test_paths_have_no_underscore():
     assert {module for module in MODULES if module.rpartition(".")[2].startswith("_")} == UNDERSCORED
+
+
+def is_underscored(name: str) -> bool:
+    return name.startswith("_") and not name.endswith("__")
+
+
+def underscore_faults(source: str) -> list[str]:
+    """Return the underscore names that `source` takes from ffd's modules, or gives to what it imports."""
+    imported = {"ffd": "ffd"}  # local name -> full name
+    attributes = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom):
+            imported |= {alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names}
+        elif isinstance(node, ast.Import):
+            imported |= {alias.asname: alias.name for alias in node.names if alias.asname}
+        elif isinstance(node, ast.Attribute) and is_underscored(node.attr):
+            attributes.append(ast.unparse(node).partition("."))
+    used = [*imported.values(), *(f"{imported[first]}.{rest}" for first, _, rest in attributes if first in imported)]
+    faults = [name for name, target in imported.items() if is_underscored(name) and not target.endswith(f".{name}")]
+    for full_name in used:
+        module, _, name = full_name.rpartition(".")
+        if module in MODULES and is_underscored(name) and full_name not in MODULES:
+            faults.append(full_name)
+    return faults
+
+
+def test_no_module_uses_an_underscore_name_of_another():
+    faults = {module: underscore_faults(path.read_text()) for module, path in MODULES.items()}
+    assert not {module: names for module, names in faults.items() if names}
+
+
+def test_each_way_to_reach_an_underscore_name_is_found():
+    assert underscore_faults("from ffd.core.step import _schedule") == ["ffd.core.step._schedule"]
+    assert underscore_faults("from ffd.core import step\nstep._schedule()") == ["ffd.core.step._schedule"]
+    assert underscore_faults("import ffd.core.step\nffd.core.step._schedule()") == ["ffd.core.step._schedule"]
+    assert underscore_faults("from ffd.core import step as _step") == ["_step"]
+    assert underscore_faults("from ffd import __version__, _runner\nimport os\nos._exit(1)") == []
 
 
 def test_folders_are_small():

@@ -29,7 +29,7 @@ PUBLIC = (
     "ffd.testing.conformance.store",
 )
 DATA_TYPES = (
-    *(f"ffd.protocol.{path.stem}" for path in (ROOT / "ffd/protocol").glob("*shapes.py")),
+    *(f"ffd.protocol.{path.stem}" for path in sorted((ROOT / "ffd/protocol").glob("*shapes.py"))),
     *(f"ffd.core.{name}" for name in ("model", "spec", "commands", "effects", "reports", "events", "pages")),
     "ffd.core.overview_pages",
 )
@@ -64,13 +64,16 @@ def test_public_names_and_signatures_match_the_snapshot():
     for module in [importlib.import_module(name) for name in PUBLIC]:
         for name in public_names(module.__name__):
             lines += describe(f"{module.__name__}.{name}", getattr(module, name))
+    for module_name in DATA_TYPES:
+        module = importlib.import_module(module_name)
+        lines += [f"{module_name}.{name}" for name in public_names(module_name) if hasattr(module, name)]
     if os.environ.get("FFD_GOLDEN") == "write":
         SNAPSHOT.write_text("\n".join(lines) + "\n")
     assert lines == SNAPSHOT.read_text().splitlines()
 
 
 def test_examples_in_the_docs_import_only_public_names():
-    allowed = {f"{module}.{name}" for module in PUBLIC for name in public_names(module)}
+    allowed = {f"{module}.{name}" for module in (*PUBLIC, *DATA_TYPES) for name in public_names(module)}
     imported = set()
     for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
         for line in re.findall(r"^ *((?:from|import) ffd\b.*)", page.read_text(), re.MULTILINE):
@@ -78,7 +81,7 @@ def test_examples_in_the_docs_import_only_public_names():
             prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
             imported |= {prefix + alias.name for alias in node.names}
     assert "ffd.client.Client" in imported
-    assert not [name for name in imported - allowed - set(PUBLIC) if not name.startswith(DATA_TYPES)]
+    assert not imported - allowed - {*PUBLIC, *DATA_TYPES}
 
 
 def test_the_protocols_in_the_plugin_guide_are_public():

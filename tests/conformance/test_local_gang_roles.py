@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of
 
-from ffd.core.effects import Launch, _RoleLaunch
+from ffd.core.effects import Launch, RoleLaunch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
@@ -26,7 +26,7 @@ from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 pytestmark = pytest.mark.process
 
 
-def gang_of(attempt: AttemptId, *roles: _RoleLaunch, **fields: Any) -> Launch:
+def gang_of(attempt: AttemptId, *roles: RoleLaunch, **fields: Any) -> Launch:
     return launch_of(attempt, roles[-1].ranks.stop, roles=roles, **fields)
 
 
@@ -35,7 +35,7 @@ def test_addresses_are_unique_and_agree_with_the_ports(seed: int) -> None:
     chance, roles = random.Random(seed), []
     for number in range(chance.randint(1, 8)):
         first, ports = roles[-1].ranks.stop if roles else 0, tuple(chance.sample(["a", "b", "c"], chance.randint(0, 3)))
-        roles.append(_RoleLaunch(f"r{number}", first, chance.randint(1, 4), ports=ports))
+        roles.append(RoleLaunch(f"r{number}", first, chance.randint(1, 4), ports=ports))
     gang = gang_of(A, *roles)
     hosts, numbers = [f"h{rank}" for rank in range(len(gang.places))], range(100, 100 + port_count(gang))
     envs = [role_variables(gang.for_rank(rank), rank, hosts, numbers) for rank in range(len(hosts))]
@@ -53,7 +53,7 @@ def test_addresses_are_unique_and_agree_with_the_ports(seed: int) -> None:
 
 
 def test_only_the_head_of_a_launcher_has_an_address() -> None:
-    gang = gang_of(A, _RoleLaunch("model", 0, 2, ports=("http",), launcher="ray"))
+    gang = gang_of(A, RoleLaunch("model", 0, 2, ports=("http",), launcher="ray"))
     assert role_variables(gang.for_rank(1), 1, ["a", "b"], [1, 2, 3])["FFD_ADDRS_model_http"] == "a:2"
 
 
@@ -89,8 +89,8 @@ async def test_each_rank_gets_the_variables_secrets_files_and_gpus_of_its_role(w
     secret = {"secrets": {"KEY": "a/b"}, "secret_values": {"KEY": "hunter-22"}}
     gpus = Resources(gpu_count=2, gpu_millis=1000)
     roles = (
-        _RoleLaunch("judge", 0, 1, script=script, env={"OWN": "j"}, files={"j.txt": ""}, **secret),
-        _RoleLaunch("trainer", 1, 2, script=script, resources=gpus, files={"t.txt": ""}),
+        RoleLaunch("judge", 0, 1, script=script, env={"OWN": "j"}, files={"j.txt": ""}, **secret),
+        RoleLaunch("trainer", 1, 2, script=script, resources=gpus, files={"t.txt": ""}),
     )
     places = (Place("here"), Place("here", (0, 1)), Place("here", (2, 3)))
     async with opened(world) as watched:
@@ -109,7 +109,7 @@ async def test_each_rank_gets_the_variables_secrets_files_and_gpus_of_its_role(w
 
 @in_loop
 async def test_roles_cannot_have_different_files_at_one_shared_path(world: LocalWorld) -> None:
-    role = _RoleLaunch("a", 0, 1, script="true", files={"main.py": "a"})
+    role = RoleLaunch("a", 0, 1, script="true", files={"main.py": "a"})
     other = msgspec.structs.replace(role, name="b", first_rank=1, files={"./main.py": "b"})
     async with opened(world) as watched:
         await watched.launch(gang_of(A, role, other, base_dir=str(world.directory)))

@@ -27,7 +27,7 @@ from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChang
 from ffd.core.model import Rows
 from ffd.core.repeats.source_files import source_of
 from ffd.core.repeats.stored_run import pinned_lock, stored_run
-from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CommitsLost
+from ffd.core.reports import CommitsLost, InventoryReported, Recovered, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.core.storage_format import FORMAT
@@ -146,7 +146,7 @@ def test_a_task_stays_in_the_checkpoint_directory_that_format_7_gave_it(
         async with SqliteStore(restore_dump(tmp_path, "7-restored")) as store:
             state, rows = State.load((await store.load(None)).rows), await store.read_workflow(1)
         if is_restored_again:
-            step(state, [_CommitsLost(())], 2 * 10**12)
+            step(state, [CommitsLost(())], 2 * 10**12)
         decision = step(state, [Retry(workflow=1, rows=rows)], 2 * 10**12)
         [launch] = [each for each in decision.effects if isinstance(each, Launch)]
         assert (launch.attempt.attempt, launch.forgotten_count) == (2001 if is_restored_again else 1002, 1000)

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from ffd.cli.authoring.fit_check import verdict
 from ffd.core.commands import Accepted, Cordon
-from ffd.core.model import Node, _BatchPool
-from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.model import BatchPool, Node
+from ffd.core.reports import BatchPoolsReported, InventoryReported
 from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
 from ffd.errors import Refusal
@@ -19,15 +19,15 @@ from ffd.views.why import explain
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 GPU_NODE = Node("", "H100", 8, cpu_millis=32_000, slot_count=32)
 POOLS = (
-    _BatchPool("short", replace(GPU_NODE, name="short/gpu"), 2, 2 * HOUR_MS),
-    _BatchPool("short", Node("short/cpu", cpu_millis=8_000, slot_count=8), 2, 2 * HOUR_MS),
-    _BatchPool("long", replace(GPU_NODE, name="long/gpu"), 4, 24 * HOUR_MS),
+    BatchPool("short", replace(GPU_NODE, name="short/gpu"), 2, 2 * HOUR_MS),
+    BatchPool("short", Node("short/cpu", cpu_millis=8_000, slot_count=8), 2, 2 * HOUR_MS),
+    BatchPool("long", replace(GPU_NODE, name="long/gpu"), 4, 24 * HOUR_MS),
 )
 
 
 def cluster(*nodes, note=""):
     world = Cluster(())
-    world.send(_BatchPoolsReported(POOLS, note), InventoryReported(nodes))
+    world.send(BatchPoolsReported(POOLS, note), InventoryReported(nodes))
     return world
 
 

@@ -17,7 +17,7 @@ from support.core.kept_training import KeptTraining
 from ffd.compiler.source import compile_source
 from ffd.core import events as ev
 from ffd.core.commands import CancelItem, Retry
-from ffd.core.reports import ReplicaExited, _CheckpointFound
+from ffd.core.reports import CheckpointFound, ReplicaExited
 from ffd.views import workflows
 
 pytestmark = pytest.mark.safety
@@ -383,7 +383,7 @@ def test_an_evaluator_that_succeeds_without_a_score_is_reported_and_costs_no_che
 def test_a_pattern_that_matches_nothing_is_reported_at_the_second_save(start: Start) -> None:
     run = start()
     for expected in ([], ["no_match"], ["no_match"]):
-        run.send(_CheckpointFound(run.active("train")[0], 0), 100_000)
+        run.send(CheckpointFound(run.active("train")[0], 0), 100_000)
         assert run.warnings() == expected
     train(run, [1])
     assert [event.kind for event in run.cluster.of(ev.AttentionCleared)] == ["no_match"]

@@ -11,8 +11,8 @@ import pytest
 from ffd.compiler.source import compile_source
 from ffd.core.commands import Cancel, Restart, Resume, Retry, Suspend
 from ffd.core.limits import Limits
-from ffd.core.model import AttemptId, Node, _KeptCheckpoint
-from ffd.core.reports import ReplicaExited, _CheckpointsScanned
+from ffd.core.model import AttemptId, KeptCheckpoint, Node
+from ffd.core.reports import CheckpointsScanned, ReplicaExited
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
 from ffd.testing.builders import submit
@@ -65,8 +65,8 @@ class Training:
         self.saves_count += 1
         identity = str(self.saves_count)
         path = f"/kept/{identity}/c-{step}" * is_kept
-        found = _KeptCheckpoint(identity, f"c-{step}", step, self.saves_count, path, "d", 5, "full" * (not is_kept))
-        report = _CheckpointsScanned(self.active("train")[0], found, is_rescan)
+        found = KeptCheckpoint(identity, f"c-{step}", step, self.saves_count, path, "d", 5, "full" * (not is_kept))
+        report = CheckpointsScanned(self.active("train")[0], found, is_rescan)
         self.cluster.send(report)
         return self.send(report, for_ms) or path
 
@@ -171,8 +171,8 @@ def check_release_and_views(run: Training) -> None:
 def test_only_an_earlier_name_of_the_same_series_is_a_rollback(old: str, new: str, is_replaced: bool) -> None:
     run = Training(document())
     for saved_at_ms, (name, step) in enumerate([(old, 100), (new, 20)]):
-        found = _KeptCheckpoint(name, name, step, saved_at_ms, f"/{name}", "d", 5, "")
-        run.send(_CheckpointsScanned(run.active("train")[0], found))
+        found = KeptCheckpoint(name, name, step, saved_at_ms, f"/{name}", "d", 5, "")
+        run.send(CheckpointsScanned(run.active("train")[0], found))
     assert (f"/{old}" not in run.finish()) == is_replaced
 
 
@@ -188,7 +188,7 @@ def test_a_failure_spares_the_training_and_keeps_its_checkpoint(reads: str, kept
     for step, exit_code in ((1, 1), (2, 0)):
         run.save(step)
         run.end("eval", exit_code)
-    run.send(_CheckpointsScanned(run.active("train")[0]))
+    run.send(CheckpointsScanned(run.active("train")[0]))
     assert run.page("train").kept_checkpoints_bytes == kept_bytes
     assert run.page("eval").reason == "1 of 2 failed; waiting for a checkpoint of train"
     run.finish()

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from ffd.compiler.compile import compile_document
 from ffd.core import events as ev
 from ffd.core.cluster.batch_pools import SBATCH_POOL
-from ffd.core.spec import _SBATCH_RESOURCES, Template, Timeouts
+from ffd.core.spec import SBATCH_RESOURCES, Template, Timeouts
 from ffd.core.workflow.same_work import program
 from ffd.testing.builders import spec, submit
 from ffd.testing.cluster import Behaviour, Cluster
@@ -33,13 +33,13 @@ def test_submitting_a_script_is_other_work_than_running_it():
 def test_only_the_defaults_that_apply_are_taken():
     defaults = {"resources": {"gpus": 1}, "timeout": "1h", "inherit_env": False, "run": "true", "retry": 2}
     task = compiled_task({"sbatch": ["job.sh"]}, defaults=defaults)
-    assert (task.resources, task.timeouts, task.retry.max_count) == (_SBATCH_RESOURCES, Timeouts(), 2)
+    assert (task.resources, task.timeouts, task.retry.max_count) == (SBATCH_RESOURCES, Timeouts(), 2)
 
 
 def test_a_sub_workflow_keeps_the_field():
     compiled = compile_document({"tasks": {"t": {"use": {"tasks": {"job": {"sbatch": ["job.sh"]}}}}}}).spec
     [task] = [task for task in compiled.tasks if task.kind == "sbatch"]
-    assert (task.argv, task.resources, task.env["FFD_INHERIT_ENV"]) == (("job.sh",), _SBATCH_RESOURCES, "1")
+    assert (task.argv, task.resources, task.env["FFD_INHERIT_ENV"]) == (("job.sh",), SBATCH_RESOURCES, "1")
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from ffd._portable.report_lines import Doubt
+from ffd._portable.report_lines import Doubt as DoubtLine
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.commands import Retry
-from ffd.core.model import AttemptId, _Doubt
+from ffd.core.model import AttemptId, Doubt
 from ffd.core.workflow.attention import nan_warning
 from ffd.core.workflow.doubts import MAX_ITEMS_COUNT, new_doubt
 from ffd.plugins._runtime.exit_report import parse_outputs
@@ -38,7 +38,7 @@ def doubts(cluster, workflow=1):
 
 
 def find(cluster, task, item=0, number=1, workflow=1):
-    cluster.send(reports._DoubtFound(AttemptId(workflow, task, item, number), DOUBT))
+    cluster.send(reports.DoubtFound(AttemptId(workflow, task, item, number), DOUBT))
 
 
 def test_a_doubt_outlasts_its_task_and_is_shown_for_its_run_task_and_item():
@@ -67,7 +67,7 @@ def test_stale_reports_and_unknown_kinds_are_ignored():
     cluster = started(f"tasks: {{t: {{run: a}}, {HOLD}}}")
     find(cluster, "t", number=2)
     find(cluster, "t", workflow=9)
-    cluster.send(reports._DoubtFound(AttemptId(1, "t", 0, 1), _Doubt("made_up", "text")))
+    cluster.send(reports.DoubtFound(AttemptId(1, "t", 0, 1), Doubt("made_up", "text")))
     assert doubts(cluster) == []
 
 
@@ -104,8 +104,8 @@ def test_a_doubt_about_the_submission_ends_only_when_its_task_runs_from_a_new_fi
 @pytest.mark.parametrize(
     "report",
     [
-        reports._DoubtFound(AttemptId(1, "t", 0, 1), DOUBT),
-        reports._AttentionChecked(AttemptId(1, "t", 0, 1), "nan", nan_warning("loss", 5)),
+        reports.DoubtFound(AttemptId(1, "t", 0, 1), DOUBT),
+        reports.AttentionChecked(AttemptId(1, "t", 0, 1), "nan", nan_warning("loss", 5)),
     ],
 )
 def test_a_cached_result_takes_its_doubt_to_the_next_run(report):
@@ -123,8 +123,8 @@ def test_a_cached_result_takes_its_doubt_to_the_next_run(report):
 @pytest.mark.parametrize("outputs", ["score=1\n", '{"score": "1"}'])
 @pytest.mark.parametrize("exit_code", [0, 1])
 def test_a_wrapper_raises_a_doubt_through_the_output_file_of_a_successful_replica(outputs, exit_code):
-    parsed = parse_outputs(f"{outputs}\n{Doubt('nan', 'two' + chr(10) + 'lines').line()}\n".encode())
-    assert (parsed.pairs, parsed.fault, parsed.doubts) == ((("score", "1"),), "", (_Doubt("nan", "two lines"),))
+    parsed = parse_outputs(f"{outputs}\n{DoubtLine('nan', 'two' + chr(10) + 'lines').line()}\n".encode())
+    assert (parsed.pairs, parsed.fault, parsed.doubts) == ((("score", "1"),), "", (Doubt("nan", "two lines"),))
     cluster = started(f"fail_fast: false\ntasks: {{t: {{run: a}}, {HOLD}}}")
     cluster.send(reports.ReplicaExited(AttemptId(1, "t", 0, 1), 0, exit_code, doubts=parsed.doubts))
     assert doubts(cluster) == ([] if exit_code else [("t", ())])

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Drain
 from ffd.core.model import Timer
-from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _FailureArtifactsStored, _ProgramFailed
+from ffd.core.reports import FailureArtifactsStored, ProgramFailed, ReplicaExited, ReplicaStarted, TimerFired
 from ffd.core.workflow.same_work import program
 from ffd.display.document import readable
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
@@ -46,7 +46,7 @@ def kept(cluster: Cluster) -> list[tuple[str, int, int]]:
     [
         (Cancel(workflow=1), 630_000),
         (TimerFired(Timer("run", T)), 630_000),
-        (_ProgramFailed(T, 0, 3, 0), 630_000),
+        (ProgramFailed(T, 0, 3, 0), 630_000),
         (Drain(nodes=(nodes(1)[0].name,)), 30_000),
     ],
 )
@@ -68,7 +68,7 @@ def test_nothing_during_the_upload_replaces_the_programs_failure(end: ReplicaExi
     peers = ReplicaExited(T, 0, exit_code=1, kind="output", at_ms=5), ReplicaExited(T, 2, signal=15, at_ms=5)
     for order in itertools.permutations((end, *peers, None)):
         cluster = start("timeout: 1h", replicas=3)
-        cluster.send(_ProgramFailed(T, 1, 3, 0), _ProgramFailed(T, 0, 1, 0), TimerFired(Timer("run", T)))
+        cluster.send(ProgramFailed(T, 1, 3, 0), ProgramFailed(T, 0, 1, 0), TimerFired(Timer("run", T)))
         for report in order:
             cluster.send(report) if report else cluster.restart()
         (cause,) = (each.cause for each in cluster.of(ev.AttemptEnded))
@@ -77,7 +77,7 @@ def test_nothing_during_the_upload_replaces_the_programs_failure(end: ReplicaExi
 
 def test_the_exit_can_still_explain_the_failure() -> None:
     cluster = start()
-    cluster.send(_ProgramFailed(T, 0, -1, 9), ReplicaExited(T, 0, signal=9, kind="oom"))
+    cluster.send(ProgramFailed(T, 0, -1, 9), ReplicaExited(T, 0, signal=9, kind="oom"))
     assert cluster.of(ev.AttemptEnded)[0].cause.kind == "oom"
 
 
@@ -85,10 +85,10 @@ def test_the_latest_attempts_are_kept_until_one_succeeds() -> None:
     cluster = start("retry: {max: 9, backoff: 1ms}, cache: true")
     for number in range(1, 5):
         current = replace(T, attempt=number)
-        stored = _FailureArtifactsStored(current, 0, {"model": value(number), "other": value(number)})
-        foreign = _FailureArtifactsStored(current, 0, {"model": value(9, "another")})
+        stored = FailureArtifactsStored(current, 0, {"model": value(number), "other": value(number)})
+        foreign = FailureArtifactsStored(current, 0, {"model": value(9, "another")})
         cluster.send(foreign, stored, stored, ReplicaExited(current, 0, exit_code=1))
-        cluster.send(_FailureArtifactsStored(current, 1, {"model": value(9)}))
+        cluster.send(FailureArtifactsStored(current, 1, {"model": value(9)}))
         cluster.run(1_000)
         cluster.restart() if number == 3 else None
         cluster.send(ReplicaStarted(replace(T, attempt=number + 1), 0))

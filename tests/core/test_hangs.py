@@ -13,7 +13,7 @@ from ffd.core.hangs.dump_rule import judge_dumps
 from ffd.core.hangs.stack_rule import RankStack, judge_stacks
 from ffd.core.model import Cause, Hang
 from ffd.core.pages import AttemptPage, ItemPage
-from ffd.core.reports import ReplicaExited, ReplicaStarted, _CheckpointFound, _DumpsRead, _StacksJudged
+from ffd.core.reports import CheckpointFound, DumpsRead, ReplicaExited, ReplicaStarted, StacksJudged
 from ffd.core.row_parts.rank_states import RankState, ReplicaDumps
 from ffd.display import formatting, refs
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
@@ -128,7 +128,7 @@ class Gang:
 
     def fail(self, layout: str, *exits: ReplicaExited) -> Cause:
         """Report the dumps and `exits`, restart the daemon, and let the stop end the other replicas."""
-        self.cluster.send(*(_DumpsRead(self.id, *report) for report in dumps_of(layout).items()))
+        self.cluster.send(*(DumpsRead(self.id, *report) for report in dumps_of(layout).items()))
         self.cluster.send(*exits or [self.exit(0)])
         self.cluster.restart()
         self.cluster.send(*(ReplicaExited(self.id, rank, signal=15) for rank in range(3)))
@@ -168,7 +168,7 @@ def test_the_verdict_from_stacks_moves_the_retry_after_a_timeout() -> None:
     gang = Gang(4, "retry: 1, timeout: {idle: 10s}")
     gang.start()
     gang.cluster.run(10_000)
-    gang.cluster.send(_StacksJudged(gang.id, Hang("awaited", "text", 1, 1, "n2")))
+    gang.cluster.send(StacksJudged(gang.id, Hang("awaited", "text", 1, 1, "n2")))
     cause = gang.fail("- - -")
     assert (cause.kind, cause.rank, cause.node, brief(cause.hang)) == ("timeout", -1, "", "awaited 1 n2")
     assert gang.start() == ["n1", "n4", "n3"]
@@ -179,7 +179,7 @@ def test_the_note_about_stacks_hides_no_verdict_from_dumps(layout: str, expected
     gang = Gang(4, "retry: 1, timeout: {idle: 10s}")
     gang.start()
     gang.cluster.run(10_000)
-    gang.cluster.send(_StacksJudged(gang.id, Hang("unknown", "text")))
+    gang.cluster.send(StacksJudged(gang.id, Hang("unknown", "text")))
     assert brief(gang.fail(layout).hang) == expected
 
 
@@ -230,7 +230,7 @@ def test_a_spare_node_that_the_retry_does_not_get_costs_no_retry(spare: str) -> 
             gang.fail("- - -")
             gang.start()
         cluster.run(700_000)
-        cluster.send(_CheckpointFound(gang.id, 0))
+        cluster.send(CheckpointFound(gang.id, 0))
         cluster.run(700_000)
         gang.fail(layout)
         if spare != "avoided":

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.model import AttemptId
-from ffd.core.reports import _CheckpointFound
+from ffd.core.reports import CheckpointFound
 from ffd.core.spec import Retry, Spec
 from ffd.core.workflow.run_defaults import with_defaults_of
 from ffd.daemon.backend.reused_keys import _typed_parts
@@ -122,7 +122,7 @@ def test_a_file_that_is_saved_at_a_stop_counts_only_at_the_time_limit(timeout: s
     cluster.send(submit(training(timeout, "{path: out, resume_after_timeout: true}")))
     cluster.run(30 * MINUTE_MS + 5_000)
     [stopping] = cluster.of(ev.AttemptStopping)
-    cluster.send(_CheckpointFound(stopping.attempt, 0))
+    cluster.send(CheckpointFound(stopping.attempt, 0))
     cluster.run(DAY_MS)
     assert result(cluster) == expected
 

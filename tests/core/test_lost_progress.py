@@ -7,10 +7,10 @@ from support.core.running_gang import FIRST, running, shown
 
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
-from ffd.core.reports import CheckpointReported, ReplicaExited, _ProgressUnsaved
+from ffd.core.reports import CheckpointReported, ProgressUnsaved, ReplicaExited
 from ffd.core.step import step
 
-UNSAVED, WARNING = _ProgressUnsaved(FIRST, "text"), "a restart loses progress: text"
+UNSAVED, WARNING = ProgressUnsaved(FIRST, "text"), "a restart loses progress: text"
 
 
 @pytest.mark.parametrize(("exit_code", "expected"), [(0, ""), (1, WARNING)])
@@ -38,13 +38,13 @@ def test_no_warning_for_a_program_that_saves_through_the_sdk() -> None:
 @pytest.mark.parametrize("attempt", [FIRST, AttemptId(1, "t", 0, 7)])
 def test_wrapper_always_gets_an_answer(attempt: AttemptId) -> None:
     cluster = running()
-    assert step(cluster.state, [_ProgressUnsaved(attempt, "text")], cluster.now_ms).answers == [(0, None)]
+    assert step(cluster.state, [ProgressUnsaved(attempt, "text")], cluster.now_ms).answers == [(0, None)]
 
 
 @pytest.mark.parametrize(("exit_code", "expected"), [(0, ""), (1, WARNING)])
 def test_an_sdk_checkpoint_does_not_hide_the_loss_of_the_checkpoint_directory(exit_code: int, expected: str) -> None:
     cluster = running()
-    cluster.send(CheckpointReported(FIRST, {"step": 1}), _ProgressUnsaved(FIRST, "text", is_directory_lost=True))
+    cluster.send(CheckpointReported(FIRST, {"step": 1}), ProgressUnsaved(FIRST, "text", is_directory_lost=True))
     assert shown(cluster) == WARNING
     cluster.send(ReplicaExited(FIRST, 0, exit_code))
     assert shown(cluster) == expected

@@ -489,11 +489,11 @@ class Core(RuleBasedStateMachine):
     @rule(data=st.data(), first_step=st.integers(-1, 2), warning=st.sampled_from((None, nan_warning("loss", 1))))
     def reports_points(self, data: Any, first_step: int, warning: Any) -> None:
         attempt, _ = data.draw(st.sampled_from([*self.world.running, *self.world.ends][-20:]))
-        self.world.send(rp._StepSeen(attempt, first_step))
-        self.world.send(rp._AttentionChecked(attempt, "nan", warning))
+        self.world.send(rp.StepSeen(attempt, first_step))
+        self.world.send(rp.AttentionChecked(attempt, "nan", warning))
         if warning is not None:
-            self.world.send(rp._DoubtFound(attempt, new_doubt("nan", warning.text)))
-            self.world.send(rp._WarningFound(attempt, "shared directory", warning.text))
+            self.world.send(rp.DoubtFound(attempt, new_doubt("nan", warning.text)))
+            self.world.send(rp.WarningFound(attempt, "shared directory", warning.text))
 
     @rule(data=st.data(), is_reboot=st.booleans())
     def restarts(self, data: Any, is_reboot: bool) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core.causes.program_error import excerpt
 from ffd.core.model import Cause, Hang, Timer
-from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _StacksJudged
+from ffd.core.reports import ReplicaExited, ReplicaStarted, StacksJudged, TimerFired
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views.why import explain
@@ -106,7 +106,7 @@ def test_a_rank_that_ran_out_of_data_is_mentioned_unless_the_stop_ended_it() -> 
 
 
 def test_a_timeout_on_one_node_suggests_no_failure_elsewhere() -> None:
-    note = _StacksJudged(T, Hang("unknown", "see the stacks"))
+    note = StacksJudged(T, Hang("unknown", "see the stacks"))
     cluster = run(
         [TimerFired(Timer("idle", T)), note, ReplicaExited(T, 0, exit_code=-1, signal=15)], "timeout: {idle: 1s}"
     )

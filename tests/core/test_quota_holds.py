@@ -11,8 +11,8 @@ from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
 from ffd.core.commands import Restart
-from ffd.core.model import AttemptId, _BatchPool
-from ffd.core.reports import _BatchPoolsReported, _CheckpointFound
+from ffd.core.model import AttemptId, BatchPool
+from ffd.core.reports import BatchPoolsReported, CheckpointFound
 from ffd.core.scheduler.recovery_holds import stopping_to_recover
 from ffd.core.spec import Gang, Retry
 
@@ -30,7 +30,7 @@ class YoungGang(Busy):
         self.pending = self.fill(3)
         if trained_ms:
             self.run(trained_ms)
-            self.send(_CheckpointFound(AttemptId(GANG, "t", 0, 1), 0))
+            self.send(CheckpointFound(AttemptId(GANG, "t", 0, 1), 0))
 
     @property
     def has_nodes(self):
@@ -83,7 +83,7 @@ def test_a_gang_without_progress_gets_three_holds():
 
 def test_a_quota_keeps_no_nodes_of_a_batch_system():
     cluster = YoungGang()
-    cluster.send(_BatchPoolsReported((_BatchPool("main", cluster.inventory[0], 3, 24 * HOUR),)))
+    cluster.send(BatchPoolsReported((BatchPool("main", cluster.inventory[0], 3, 24 * HOUR),)))
     cluster.crash_loop(HOUR)
     assert 3 <= len(cluster.of(ev.RecoveryStarted)) <= 6
 

@@ -14,7 +14,7 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel, Drain, Restart, Resume, SetPriority, SetQuota, Suspend, Uncordon
 from ffd.core.model import Node
 from ffd.core.policy import Policy
-from ffd.core.reports import InventoryReported, Poke, ReplicaExited, _CheckpointFound
+from ffd.core.reports import CheckpointFound, InventoryReported, Poke, ReplicaExited
 from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.retry_placement import suspect_to_avoid
 from ffd.core.spec import Checkpoint, Gang, Resources, Retry
@@ -129,7 +129,7 @@ class History:
                 cluster._end(attempt, 0, ReplicaExited(attempt, 0, 1, kind=kind))
 
     def save(self) -> None:
-        self.cluster.send(*(_CheckpointFound(each[0], 0) for each in self.cluster.state.active_attempts()))
+        self.cluster.send(*(CheckpointFound(each[0], 0) for each in self.cluster.state.active_attempts()))
 
     def crash_loop(self) -> None:
         """Fail one gang on its first node, as often as it starts within a few minutes."""

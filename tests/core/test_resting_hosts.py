@@ -5,8 +5,8 @@ from __future__ import annotations
 from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, USERS, FaultyCluster
 
 from ffd.core.commands import Cordon
-from ffd.core.model import Node, _BatchPool
-from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.model import BatchPool, Node
+from ffd.core.reports import BatchPoolsReported, InventoryReported
 from ffd.core.scheduler.demand import demand
 from ffd.core.scheduler.resting import nodes_of_resting_hosts
 from ffd.core.spec import Gang, Timeouts
@@ -14,7 +14,7 @@ from ffd.core.spec import Gang, Timeouts
 
 def with_resting_host():
     cluster = FaultyCluster((Node("a.1", gpu_count=1, ends_at_ms=25 * HOUR_MS),))
-    cluster.send(_BatchPoolsReported((_BatchPool("gpu", Node("gpu", gpu_count=1), 2, 24 * HOUR_MS),), ""))
+    cluster.send(BatchPoolsReported((BatchPool("gpu", Node("gpu", gpu_count=1), 2, 24 * HOUR_MS),), ""))
     cluster.is_broken_at = lambda place: place.node == "a.1"
     cluster.add_many(len(USERS))
     cluster.run(18_000)

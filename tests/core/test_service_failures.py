@@ -15,7 +15,7 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId, Cause
 from ffd.core.pages import TaskPage
-from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted, _ServiceLost, _ServiceRestarted
+from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted, ServiceLost, ServiceRestarted
 from ffd.core.state.reload import load_ended
 from ffd.daemon.backend.diff.attempt_log import AttemptLog
 from ffd.display.formatting import exit_description, why_task
@@ -57,8 +57,8 @@ def advance(world: Cluster, by_ms: int) -> None:
     world.now_ms = until_ms
 
 
-def restarted(number: int = 1, rank: int = 2, attempt: AttemptId = FIRST, **fields: object) -> _ServiceRestarted:
-    return replace(_ServiceRestarted(attempt, rank, number, 0, ERROR), **fields)
+def restarted(number: int = 1, rank: int = 2, attempt: AttemptId = FIRST, **fields: object) -> ServiceRestarted:
+    return replace(ServiceRestarted(attempt, rank, number, 0, ERROR), **fields)
 
 
 def stopped(rank: int, attempt: AttemptId = FIRST) -> ReplicaExited:
@@ -200,7 +200,7 @@ def test_only_a_recent_restart_is_mentioned(minutes: int, is_mentioned: bool) ->
 def test_the_summary_of_why_names_the_role() -> None:
     crashed, lost = running(), running()
     crashed.send(restarted())
-    lost.send(_ServiceLost(FIRST, 2, "no response"))
+    lost.send(ServiceLost(FIRST, 2, "no response"))
     for world in (crashed, lost):
         end(world, 7)
     assert summary_of(crashed) == "demo.1 failed: t: gang role rollout failed, then trainer: exit code 7."
@@ -236,7 +236,7 @@ def test_a_thousand_restarts_make_one_warning_and_a_row_of_constant_size() -> No
 
 
 @pytest.mark.parametrize("report", [restarted(2), restarted(1), restarted(1001), restarted(rank=0), restarted(rank=9)])
-def test_a_repeated_or_impossible_report_is_not_stored(report: _ServiceRestarted) -> None:
+def test_a_repeated_or_impossible_report_is_not_stored(report: ServiceRestarted) -> None:
     world = running()
     world.send(restarted(2))
     advance(world, 1_000)
@@ -247,7 +247,7 @@ def test_a_repeated_or_impossible_report_is_not_stored(report: _ServiceRestarted
 @pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
 def test_a_lost_service_stays_the_cause_and_is_retried(order: tuple[int, ...]) -> None:
     world = running("1")
-    world.send(_ServiceLost(FIRST, 2, "no response"))
+    world.send(ServiceLost(FIRST, 2, "no response"))
     exits = [ReplicaExited(FIRST, 0, 7, at_ms=1), stopped(1), replace(stopped(2), signal=9)]
     for rank in order:
         world.restart()
@@ -261,7 +261,7 @@ def test_a_lost_service_stays_the_cause_and_is_retried(order: tuple[int, ...]) -
 
 def test_a_service_can_be_lost_while_another_replica_starts() -> None:
     world = running(start_ms=None)
-    world.send(ReplicaStarted(FIRST, 2), _ServiceLost(FIRST, 2, "no response"))
+    world.send(ReplicaStarted(FIRST, 2), ServiceLost(FIRST, 2, "no response"))
     world.send(ReplicaExited(FIRST, 1, exit_code=-1), stopped(0), stopped(2))
     assert cause_of(world).reason == "service-lost"
 
@@ -269,7 +269,7 @@ def test_a_service_can_be_lost_while_another_replica_starts() -> None:
 def test_a_service_is_not_lost_during_a_stop() -> None:
     world = running()
     world.send(Cancel(workflow=1))
-    world.send(_ServiceLost(FIRST, 2, "no response"))
+    world.send(ServiceLost(FIRST, 2, "no response"))
     assert [each.cause.kind for each in world.of(ev.AttemptStopping)] == ["cancelled"]
 
 

@@ -14,7 +14,7 @@ import ffd.core
 from ffd.cli.viewing.why import text
 from ffd.core import commands, reports
 from ffd.core.events import AttemptStopping
-from ffd.core.model import AttemptId, Timer, _KeptCheckpoint
+from ffd.core.model import AttemptId, KeptCheckpoint, Timer
 from ffd.core.policy import Policy
 from ffd.core.row_parts.item_progress import Attention
 from ffd.core.state.reload import load_ended
@@ -56,7 +56,7 @@ def recover(cluster: Cluster) -> None:
 
 def restore(cluster: Cluster) -> None:
     cluster.send(reports.OutputsReported(FIRST, {"n": 1}))
-    cluster.send(reports._CommitsLost((FIRST,)))
+    cluster.send(reports.CommitsLost((FIRST,)))
 
 
 def stall(cluster: Cluster) -> None:
@@ -128,7 +128,7 @@ REASONS = {
     "lost service": Reason(
         "passed no probe for 5m",
         "roles: {a: {run: a}, b: {run: b, service: true, ports: [p], ready: {port: p, path: /, lost_after: 5m}}}",
-        send(reports._ServiceLost(FIRST, 1, "no response")),
+        send(reports.ServiceLost(FIRST, 1, "no response")),
     ),
     "leader": Reason(
         "outlives rank 0", "gang: {replicas: 2, success: leader}", script={"t#1:0": Behaviour(run_ms=5_000)}
@@ -141,11 +141,11 @@ REASONS = {
     "start timeout": Reason(
         "started in time", "gang: 2, timeout: {start: 1m}", script={"t#1:1": Behaviour(start_ms=None, run_ms=HOUR_MS)}
     ),
-    "idle GPUs": Reason("its GPUs were idle", f"{GPUS}, {RETRY}", send(reports._GpusIdle(FIRST, 60_000))),
+    "idle GPUs": Reason("its GPUs were idle", f"{GPUS}, {RETRY}", send(reports.GpusIdle(FIRST, 60_000))),
     "NaN": Reason(
         "pause_on_nan",
         "metrics: {pause_on_nan: true}",
-        send(reports._AttentionChecked(FIRST, "nan", Attention("nan", "loss is NaN", "loss"))),
+        send(reports.AttentionChecked(FIRST, "nan", Attention("nan", "loss is NaN", "loss"))),
     ),
     "restore": Reason("restored from a backup", "outputs: {n: int}", restore),
 }
@@ -199,7 +199,7 @@ def test_why_names_the_stop_of_a_spare_worker() -> None:
     cluster.send(submit(from_yaml("tasks: {t: {run: a, foreach: [0, 1]}}")))
     cluster.run(1_000)
     for done in (-1, 0):
-        cluster.send(reports._ValueRequested(FIRST, "call", "digest", 1, True, done, skips_spare_workers=True))
+        cluster.send(reports.ValueRequested(FIRST, "call", "digest", 1, True, done, skips_spare_workers=True))
     cluster.send(reports.ReplicaExited(FIRST, 0, exit_code=0))
     cluster.run(60_000)
     assert cluster.of(AttemptStopping)
@@ -217,8 +217,8 @@ def test_why_names_a_superseded_checkpoint() -> None:
     cluster.send(submit(from_yaml(source)))
     for number in "12":
         cluster.run(1_000)
-        saved = _KeptCheckpoint(number, "step-1", 1, cluster.now_ms, f"/kept/{number}/step-1", number)
-        cluster.send(reports._CheckpointsScanned(AttemptId(1, "train", 0, 1), saved))
+        saved = KeptCheckpoint(number, "step-1", 1, cluster.now_ms, f"/kept/{number}/step-1", number)
+        cluster.send(reports.CheckpointsScanned(AttemptId(1, "train", 0, 1), saved))
     cluster.run(1_000)
     assert cluster.of(AttemptStopping)
     assert "superseded by a new" in why(cluster, "eval", 0)
@@ -242,7 +242,7 @@ def test_a_cancelled_slurm_job_is_not_submitted_again_and_keeps_its_id() -> None
     cluster = Cluster(nodes(), {"t": cancelled})
     cluster.send(submit(from_yaml("tasks: {t: {run: a, retry: 3}}")))
     cluster.run(500)
-    cluster.send(reports._JobSubmitted(FIRST, "12"), reports._JobSubmitted(FIRST, "12"))
+    cluster.send(reports.JobSubmitted(FIRST, "12"), reports.JobSubmitted(FIRST, "12"))
     cluster.restart()
     assert "is running as Slurm job 12" in why(cluster, "", -1)
     cluster.run()

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core.cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.commands import SetQuota
-from ffd.core.model import AttemptId, Node, _BatchPool
-from ffd.core.reports import InventoryReported, ReplicaExited, _BatchPoolsReported
+from ffd.core.model import AttemptId, BatchPool, Node
+from ffd.core.reports import BatchPoolsReported, InventoryReported, ReplicaExited
 from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Gang, Resources, Timeouts
 from ffd.testing.builders import gpus, spec, submit, task
@@ -19,7 +19,7 @@ DAY_MS = 86_400_000
 USUAL = Node("usual", "H100", 8, gpu_memory_bytes=80 << 30, cpu_millis=32_000, slot_count=32)
 OTHER = replace(USUAL, name="other", gpu_type="A100")
 SUBSTITUTE = replace(OTHER, labels={SUBSTITUTE_LABEL: "H100"})
-POOLS = _BatchPoolsReported((_BatchPool("main", USUAL, 3, DAY_MS), _BatchPool("main", OTHER, 1, DAY_MS)))
+POOLS = BatchPoolsReported((BatchPool("main", USUAL, 3, DAY_MS), BatchPool("main", OTHER, 1, DAY_MS)))
 OUT_OF_MEMORY = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.50 GiB."
 
 

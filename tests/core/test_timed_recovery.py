@@ -13,7 +13,7 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel, Cordon, Restart, Resume, Suspend
 from ffd.core.model import AttemptId
 from ffd.core.quota.goodput import time_page
-from ffd.core.reports import CheckpointReported, _CheckpointFound
+from ffd.core.reports import CheckpointFound, CheckpointReported
 from ffd.core.spec import Gang, Retry, Timeouts
 from ffd.core.workflow.progress import stalled_ms
 from ffd.display.time_split import time_facts
@@ -42,7 +42,7 @@ class Run(Busy):
         return 1 in self.state.workflows and bool(self.item(1).live or self.item(1).recovery)
 
     def save(self):
-        self.send(_CheckpointFound(self.attempt, 0))
+        self.send(CheckpointFound(self.attempt, 0))
 
     def fail_for(self, duration_ms, node="", every_ms=MINUTE, kind=""):
         """Fail each attempt on `node`, or else on rank 0. Return the time until the gang lost its nodes."""

@@ -14,7 +14,7 @@ from ffd.core import events as ev
 from ffd.core.commands import SetQuota
 from ffd.core.pages import Explain
 from ffd.core.policy import Policy
-from ffd.core.reports import _CheckpointFound
+from ffd.core.reports import CheckpointFound
 from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.testing.builders import gpus, nodes, spec, submit, task
@@ -294,7 +294,7 @@ def test_a_preemption_reports_the_time_since_the_last_known_checkpoint(
     cluster.run(30 * MINUTE_MS + 1_000)
     if saved_after_min is not None:
         ((attempt, _, _),) = cluster.state.active_attempts()
-        cluster.send(_CheckpointFound(attempt, (30 - saved_after_min) * MINUTE_MS))
+        cluster.send(CheckpointFound(attempt, (30 - saved_after_min) * MINUTE_MS))
     start(cluster, "bob", 4, priority=600)
     cluster.run(MINUTE_MS)
     (ended,) = [event for _, event in cluster.event_log if isinstance(event, ev.AttemptEnded)]

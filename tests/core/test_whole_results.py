@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ffd.core import reports
 from ffd.core.commands import Retry
 from ffd.core.events import AttemptLaunching, WorkflowEnded
-from ffd.core.model import AttemptId, _Doubt
+from ffd.core.model import AttemptId, Doubt
 from ffd.plugins._runtime.exit_report import read_outputs
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
@@ -129,7 +129,7 @@ def test_the_lowest_rank_wins_in_any_order():
 )
 def test_a_job_that_left_its_work_to_another_fails_if_a_task_needs_it(fields, others, state):
     cluster = started(fields, others)
-    cluster.send(reports.ReplicaExited(ATTEMPT, 0, 0, doubts=(_Doubt("unfollowed_job", "job 7"),)))
+    cluster.send(reports.ReplicaExited(ATTEMPT, 0, 0, doubts=(Doubt("unfollowed_job", "job 7"),)))
     assert item_of(cluster).state == state
 
 

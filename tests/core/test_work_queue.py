@@ -11,7 +11,7 @@ from support.core.work_queue_run import NEW, Run, disturb, workflow
 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, RemoveFiles, Restart, Retry
-from ffd.core.reports import ReplicaExited, _CommitsLost, _ValueRequested
+from ffd.core.reports import CommitsLost, ReplicaExited, ValueRequested
 from ffd.core.step import step
 from ffd.core.workflow.retries.retry_review import review_retry
 from ffd.errors import Refusal
@@ -176,7 +176,7 @@ def test_restart_with_other_code_starts_over_or_is_refused(change):
 def test_restore_from_a_backup_stops_the_workers():
     run = Run()
     run.take(0)
-    run.send(_CommitsLost(held=tuple(map(run.attempt, range(3)))))
+    run.send(CommitsLost(held=tuple(map(run.attempt, range(3)))))
     assert run.page().counts == {"stopping": 3}
 
 
@@ -200,7 +200,7 @@ def test_writes_for_a_value_do_not_grow_with_the_queue():
     for index in range(3):
         run.take(index)
     for done in range(4_990):
-        request = _ValueRequested(run.attempt(done % 3), "call", "digest", run.count, done=done)
+        request = ValueRequested(run.attempt(done % 3), "call", "digest", run.count, done=done)
         rows = step(run.state, [request], run.now_ms).rows
         sizes.append(sum(map(len, (*rows.tasks.values(), *rows.items.values(), *rows.workflows.values()))))
     assert min(sizes) > 0 and max(sizes) <= max(sizes[:200]) + 8  # Larger counts take a few more bytes.

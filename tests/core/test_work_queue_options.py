@@ -14,8 +14,8 @@ from support.e2e.inference_scenario import FILES
 from ffd.core import events as ev
 from ffd.core.cluster.failure_history import PASSED_OVER
 from ffd.core.commands import CancelItem, Retry
-from ffd.core.reports import CheckpointReported, InventoryReported, _ProgressUnsaved
-from ffd.core.spec import _MAXIMIZE_LABEL
+from ffd.core.reports import CheckpointReported, InventoryReported, ProgressUnsaved
+from ffd.core.spec import MAXIMIZE_LABEL
 from ffd.testing.builders import nodes
 
 pytestmark = pytest.mark.safety
@@ -188,7 +188,7 @@ def test_worker_that_leaks_memory_finishes_under_a_window():
             run.now_ms += 20_000
             run.take(0)
         run.now_ms += 100
-        run.send(_ProgressUnsaved(run.attempt(0), "no checkpoint"))
+        run.send(ProgressUnsaved(run.attempt(0), "no checkpoint"))
         run.exit(0, -1, kind="oom")
         assert run.item(0).state == "running"  # The backoff has not grown.
     run.finish(0)
@@ -337,7 +337,7 @@ def test_spare_workers_with_results_cannot_be_skipped(fields):
         ({"matrix": {"worker": [0, 1]}, "foreach": None}, False),
         ({"matrix": {"seed": [0, 1]}, "foreach": None}, True),
         ({"foreach": [{"fold": 0}, {"fold": 1}]}, True),
-        ({"outputs": {"acc": "float"}, "labels": {_MAXIMIZE_LABEL: "infer.acc"}}, True),
+        ({"outputs": {"acc": "float"}, "labels": {MAXIMIZE_LABEL: "infer.acc"}}, True),
     ],
 )
 def test_trials_cannot_share_a_queue(fields, is_refused):

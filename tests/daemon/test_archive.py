@@ -32,7 +32,7 @@ from ffd.plugins.logs import tiered
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.store.memory import MemoryStore
-from ffd.testing import builders as _builders
+from ffd.testing import builders
 
 __all__ = ["without_threads"]  # fixtures
 
@@ -411,7 +411,7 @@ async def test_an_archived_workflow_keeps_its_computed_copies():
     source = b"tasks: {a: {run: a}, b: {use: {tasks: {c: {run: c}}}, foreach: 'range(tasks.a.attempts)'}}"
     site = Site(ARCHIVE)
     async with site.daemon() as daemon:
-        workflow = (await daemon.engine.ask(_builders.submit(compile_source(source, "wf.yaml").spec))).workflow
+        workflow = (await daemon.engine.ask(builders.submit(compile_source(source, "wf.yaml").spec))).workflow
         await ended(daemon, workflow)
         before = await answers(daemon.engine, workflow)
         assert [each.name for each in before["tasks"]] == ["a", "b_0__c", "b"]

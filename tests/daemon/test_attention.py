@@ -14,7 +14,7 @@ from ffd.cli.viewing.show import workflow_columns
 from ffd.core.commands import Restart, Resume
 from ffd.core.events import AttentionNeeded
 from ffd.core.model import AttemptId, Cause, Item
-from ffd.core.reports import _AttentionChecked
+from ffd.core.reports import AttentionChecked
 from ffd.core.row_parts.item_progress import Attention
 from ffd.core.spec import Checkpoint, Retry, Timeouts
 from ffd.daemon.execution.metric_watch import MetricWatch
@@ -22,7 +22,7 @@ from ffd.daemon.offline.fsck import check
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.series_shapes import PointBatch
-from ffd.tui import lists as _lists
+from ffd.tui import lists
 
 NANS = ["nan"] * 5
 LONG_RUN = {"checkpoint": Checkpoint(), "retry": Retry(window_ms=6 * 3_600_000, max_backoff_ms=5_000)}
@@ -127,7 +127,7 @@ async def test_the_failure_of_another_task_hides_no_warning_in_a_list() -> None:
         [page] = await daemon.engine.workflows(ListQuery())
     page = replace(page, cause=Cause("error", "the evaluation crashed"))
     in_ls = [column.text(page) for column in workflow_columns()]
-    in_dashboard = [column.text(page, 0) for column in _lists.workflows({}, "", "").columns]
+    in_dashboard = [column.text(page, 0) for column in lists.workflows({}, "", "").columns]
     for cells in (in_ls, in_dashboard):
         assert "NaN since step 2" in str(cells)
         assert "the evaluation crashed" in str(cells)
@@ -222,7 +222,7 @@ async def test_the_stall_of_a_task_without_checkpoints_ends_after_ten_minutes_of
     async with world.daemon() as daemon:
         training = await Training(world, daemon).start()
         stall = Attention("no_progress", "no progress")
-        await leader_term(daemon).inbox.report([_AttentionChecked(training.attempt, stall.kind, stall)])
+        await leader_term(daemon).inbox.report([AttentionChecked(training.attempt, stall.kind, stall)])
         await anyio.sleep(500)
         assert await training.warning()
         await anyio.sleep(200)

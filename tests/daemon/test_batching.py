@@ -8,7 +8,7 @@ import anyio
 import pytest
 from support.daemon.world import World, leader_term, run
 
-from ffd.core import step as _step
+from ffd.core import step
 from ffd.core.reports import RecordsQueued
 from ffd.daemon.clock import SystemClock, cpu_clock
 from ffd.daemon.write_path.controller import BatchSizer
@@ -41,10 +41,10 @@ def test_time_without_a_cpu_does_not_count() -> None:
     assert 0 <= cpu_ms() - before_ms < 100
 
 
-@pytest.mark.skipif(not _step.__file__.endswith(".py"), reason="a compiled module cannot be patched")
+@pytest.mark.skipif(not step.__file__.endswith(".py"), reason="a compiled module cannot be patched")
 @run
 async def test_controller_takes_large_batches_although_every_step_schedules_for_long() -> None:
-    schedule, handle, cpu_ms, sizes = _step._schedule, _step.HANDLE[RecordsQueued], [0.0], [0]
+    schedule, handle, cpu_ms, sizes = step._schedule, step.HANDLE[RecordsQueued], [0.0], [0]
     backlogs = []
 
     def slow_schedule(context):
@@ -62,8 +62,8 @@ async def test_controller_takes_large_batches_although_every_step_schedules_for_
         await anyio.sleep(1)
         term = leader_term(daemon)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(_step, "_schedule", slow_schedule)
-            patch.setitem(_step.HANDLE, RecordsQueued, timed_handle)
+            patch.setattr(step, "_schedule", slow_schedule)
+            patch.setitem(step.HANDLE, RecordsQueued, timed_handle)
             patch.setattr(term.controller, "_cpu_ms", lambda: cpu_ms[0])
             await term.inbox.report([RecordsQueued()] * 8_000)
             await anyio.sleep(1)

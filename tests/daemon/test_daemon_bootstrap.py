@@ -28,7 +28,7 @@ from ffd.core.model import AttemptId
 from ffd.daemon import bootstrap
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
 from ffd.plugins.logs.memory import MemoryLogs
@@ -193,7 +193,7 @@ def test_rejected_store_password_is_retried_until_a_deadline(state: Path, monkey
         async def __aexit__(self, *error: object) -> None: ...
 
     monkeypatch.setattr(bootstrap, "PASSWORD_PAUSE_MS", 1.0)
-    monkeypatch.setattr(_registry, "find", partial(_find_with_store, _registry.find, RotatingPasswordStore))
+    monkeypatch.setattr(registry, "find", partial(_find_with_store, registry.find, RotatingPasswordStore))
 
     async def test() -> None:
         async with bootstrap.running(settings_of(state, store="changing")) as daemon:
@@ -336,9 +336,9 @@ class RuntimeWithLogStore(VirtualRuntime):
 
 
 def test_runtime_can_choose_the_log_store(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    find = _registry.find
+    find = registry.find
     monkeypatch.setattr(
-        _registry, "find", lambda kind, name: RuntimeWithLogStore if kind == "runtime" else find(kind, name)
+        registry, "find", lambda kind, name: RuntimeWithLogStore if kind == "runtime" else find(kind, name)
     )
 
     async def test() -> None:
@@ -379,9 +379,9 @@ class OldStore(MemoryStore):
 
 
 def test_plugins_written_for_earlier_versions_still_work(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    find = _registry.find
+    find = registry.find
     old = {"runtime": OldRuntime, "store": OldStore}
-    monkeypatch.setattr(_registry, "find", lambda kind, name: old[kind] if name == "old" else find(kind, name))
+    monkeypatch.setattr(registry, "find", lambda kind, name: old[kind] if name == "old" else find(kind, name))
 
     async def test() -> None:
         for pretend, node_count in (("20x1:T4", 20), ("18x1:T4", 18)):

@@ -8,27 +8,27 @@ import pytest
 
 from ffd.errors import PluginError, WrongSettings
 from ffd.host.config import extensions
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins.store.memory import MemoryStore
 
 
 def test_every_builtin_plugin_can_be_found_and_imported() -> None:
-    assert {"memory", "sqlite"} <= set(_registry.names("store"))
-    assert {"local", "virtual"} <= set(_registry.names("runtime"))
-    for kind in _registry.KINDS:
-        assert _registry.names(kind)
-        for name in _registry.names(kind):
-            assert isinstance(_registry.find(kind, name), type)
+    assert {"memory", "sqlite"} <= set(registry.names("store"))
+    assert {"local", "virtual"} <= set(registry.names("runtime"))
+    for kind in registry.KINDS:
+        assert registry.names(kind)
+        for name in registry.names(kind):
+            assert isinstance(registry.find(kind, name), type)
 
 
 def test_builtin_plugins_are_found_without_entry_points(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(extensions, "_installed_entry_points", lambda group: [])
-    assert _registry.find("store", "memory") is MemoryStore
+    assert registry.find("store", "memory") is MemoryStore
 
 
 def test_unknown_plugin_name_suggests_a_close_match() -> None:
     with pytest.raises(PluginError) as caught:
-        _registry.find("store", "sqlit")
+        registry.find("store", "sqlit")
     assert caught.value.hint == "did you mean sqlite?" and caught.value.field == "daemon.store"
 
 
@@ -37,16 +37,16 @@ def test_plugin_receives_only_the_arguments_it_declares(monkeypatch: pytest.Monk
         def __init__(self, state_dir: Path, *, color: str = "red") -> None:
             self.arguments = (state_dir, color)
 
-    monkeypatch.setattr(_registry, "find", lambda kind, name: Picky)
-    plugin = _registry.make("store", "picky", {"state_dir": Path("/x"), "pretend": "1x1:T4"})
+    monkeypatch.setattr(registry, "find", lambda kind, name: Picky)
+    plugin = registry.make("store", "picky", {"state_dir": Path("/x"), "pretend": "1x1:T4"})
     assert plugin.arguments == (Path("/x"), "red")
     with pytest.raises(PluginError, match="requires the unknown constructor argument 'state_dir'"):
-        _registry.make("store", "picky", {"pretend": ""})
+        registry.make("store", "picky", {"pretend": ""})
 
 
 @pytest.mark.parametrize("bundle", ["", "/bundle"])
 def test_the_single_executable_says_why_a_plugin_is_missing(monkeypatch: pytest.MonkeyPatch, bundle: str) -> None:
-    monkeypatch.setattr(_registry, "bundle_dir", lambda: bundle)
+    monkeypatch.setattr(registry, "bundle_dir", lambda: bundle)
     with pytest.raises(WrongSettings) as caught:
-        _registry.find("store", "cassandra")
+        registry.find("store", "cassandra")
     assert ("cannot load third-party plugins" in caught.value.hint) == bool(bundle)

@@ -19,7 +19,7 @@ from support.daemon.world import FaultyStore, World, ended, lasting, leader_term
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.quota.accounting import DAY_MS, HOUR_MS, MONTH_MS
-from ffd.core.reports import ReplicaExited, _GpusIdle
+from ffd.core.reports import GpusIdle, ReplicaExited
 from ffd.core.spec import Gang, Resources, Retry, Task
 from ffd.daemon.app import Daemon
 from ffd.daemon.backend.staging import report_phase
@@ -191,7 +191,7 @@ async def test_a_late_report_does_not_replace_another_cause() -> None:
     async with site.leader() as daemon:
         await submit(daemon, gpu_task(replicas=2))
         await anyio.sleep(1)
-        late = [ReplicaExited(FIRST, 1, 3), _GpusIdle(FIRST, 1), _GpusIdle(AttemptId(9, "t", 0, 1), 1)]
+        late = [ReplicaExited(FIRST, 1, 3), GpusIdle(FIRST, 1), GpusIdle(AttemptId(9, "t", 0, 1), 1)]
         await leader_term(daemon).inbox.report(late)
         assert await ended(daemon, 1) == "failed" and (await daemon.engine.workflow(1)).cause.exit_code == 3
 

@@ -15,7 +15,7 @@ import pytest
 from support.daemon.world import ended, failing, leader_term, submit, task
 
 from ffd.core.commands import Retry
-from ffd.core.reports import _TooManyNames
+from ffd.core.reports import TooManyNames
 from ffd.core.storage_format import FORMAT
 from ffd.daemon import bootstrap
 from ffd.daemon.offline import fsck
@@ -178,7 +178,7 @@ def test_a_run_number_that_would_be_used_again_is_found(site, is_archived):
         assert len(await sweep(daemon, 1)) == 1
         for name in ("intact", "intact", *damage, *damage):
             await ended(daemon, (await submit(daemon, name=name)).workflow)
-        await term.inbox.tell(_TooManyNames(10))
+        await term.inbox.tell(TooManyNames(10))
         await ended(daemon, (await submit(daemon, name="intact")).workflow)
         if is_archived:
             listings = await term.history.list_workflows(ListQuery())

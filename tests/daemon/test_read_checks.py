@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT
-from ffd.core.effects import _ReadsCheck
+from ffd.core.effects import ReadsCheck
 from ffd.core.model import AttemptId
-from ffd.core.reports import ReplicaExited, _ChangedReads
+from ffd.core.reports import ChangedReads, ReplicaExited
 from ffd.daemon.checks import read_checks, reader
 from ffd.daemon.checks.reader import FileReader
 from ffd.host.file_changes.stalls import visit
@@ -63,8 +63,8 @@ def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_pa
         checker = read_checks.ReadChecker(FileReader(), read_blob=None)
         items = {item: {"pipe": "0:00000000", "mount/data": "1:0"} for item in range(2_000)}
         for _ in range(2):
-            found = await checker.changes(_ReadsCheck(items, "default", "", str(tmp_path)))
-            assert found == dict.fromkeys(items, _ChangedReads(("pipe",), ("mount/data",)))
+            found = await checker.changes(ReadsCheck(items, "default", "", str(tmp_path)))
+            assert found == dict.fromkeys(items, ChangedReads(("pipe",), ("mount/data",)))
 
     monkeypatch.setattr(read_checks, "compare", hanging)
     monkeypatch.setattr(reader, "TIMEOUT_S", 1)
@@ -96,9 +96,9 @@ def test_only_the_checkouts_of_the_two_runs_are_compared(tmp_path, first, second
         path.write_text("1")
     theirs, ours = (copies[directory.removesuffix("/flows")] for directory in (first, second))
     reads = dict.fromkeys((str(theirs), str(shared)), content_version([b"1"]))
-    check = _ReadsCheck({0: reads}, "default", "code", str(tmp_path / second), {0: str(tmp_path / first)})
+    check = ReadsCheck({0: reads}, "default", "code", str(tmp_path / second), {0: str(tmp_path / first)})
     for path in (*copies.values(), shared):
         path.write_text("2")
         found = anyio.run(read_checks.ReadChecker(FileReader(), read_blob=None).changes, check)
-        assert found == ({0: _ChangedReads((str(path),))} if path in (theirs, ours, shared) else {})
+        assert found == ({0: ChangedReads((str(path),))} if path in (theirs, ours, shared) else {})
         path.write_text("1")

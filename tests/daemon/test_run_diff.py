@@ -15,7 +15,7 @@ from support.daemon.archive_site import ARCHIVE, Site, finished, without_threads
 from support.daemon.world import failing, run, task
 
 from ffd._portable import word_diff
-from ffd.core.model import Node, _Doubt
+from ffd.core.model import Doubt, Node
 from ffd.core.spec import Cache, Resources, Retry
 from ffd.daemon.backend.diff import attempt_log, report, text_diff
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
@@ -107,7 +107,7 @@ async def test_a_doubt_and_a_result_from_a_third_run_are_differences():
     cached = task("a", cache=Cache())
     async with Site({}).daemon() as daemon:
         first, second = await finished(daemon, cached), await finished(daemon, cached)
-        fresh = await finished(daemon, cached, no_cache=True, doubts=(_Doubt("submission", "a file is missing"),))
+        fresh = await finished(daemon, cached, no_cache=True, doubts=(Doubt("submission", "a file is missing"),))
         assert (await daemon.engine.diff(first, second)).differences == ()
         page = await daemon.engine.diff(second, fresh)
     assert values(page) == [

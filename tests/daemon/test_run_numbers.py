@@ -9,7 +9,7 @@ import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, ended, leader_term, run, submit, submit_of, task
 
-from ffd.core.reports import _TooManyNames
+from ffd.core.reports import TooManyNames
 from ffd.daemon.offline.fsck import check
 from ffd.daemon.write_path import run_numbers
 from ffd.errors import Refusal
@@ -46,7 +46,7 @@ async def test_run_numbers_are_consecutive_while_names_are_unloaded():
             name, project = f"n{rng.randrange(6)}", rng.choice(("a", "a/b"))
             accepted = await submit(daemon, task("t"), name=name, project=project)
             handles.append((project, name, int(accepted.handle.rpartition(".")[2])))
-            await leader_term(daemon).inbox.tell(_TooManyNames(rng.randrange(12)))
+            await leader_term(daemon).inbox.tell(TooManyNames(rng.randrange(12)))
             await anyio.sleep(rng.random() * 0.5)
 
     for _ in range(3):

@@ -15,7 +15,7 @@ from ffd.api.operations.live_pages import LivePages, LiveQuery
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
-from ffd.core.reports import _ServiceRestarted
+from ffd.core.reports import ServiceRestarted
 from ffd.core.spec import Resources
 from ffd.daemon.queries.runs import FINISHED_COUNT
 from ffd.errors import Refusal
@@ -131,7 +131,7 @@ async def test_a_running_run_shows_the_restart_of_a_service():
         workflow = (await submit(daemon, *spec.tasks)).workflow
         await anyio.sleep(1)
         assert [page.warning for page in await runs(daemon)] == [""]
-        await leader_term(daemon).inbox.tell(_ServiceRestarted(AttemptId(workflow, "rl", 1, 1), 1, 1, 0, "exit code 1"))
+        await leader_term(daemon).inbox.tell(ServiceRestarted(AttemptId(workflow, "rl", 1, 1), 1, 1, 0, "exit code 1"))
         await anyio.sleep(1)
         (warning,) = await warnings_in_lists(daemon)
         assert warning.startswith("rl[1]: replica 0 of gang role judge restarted once")

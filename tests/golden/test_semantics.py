@@ -180,9 +180,9 @@ class Transcript:
         if kind == "started":
             return self.cluster.send(reports.ReplicaStarted(attempt, fields["rank"]))
         if kind == "lost":
-            return self.cluster.send(reports._ServiceLost(attempt, fields["rank"], "no response"))
+            return self.cluster.send(reports.ServiceLost(attempt, fields["rank"], "no response"))
         if kind == "restarted":
-            return self.cluster.send(reports._ServiceRestarted(attempt, fields["rank"], 1, 0, "exit code 1"))
+            return self.cluster.send(reports.ServiceRestarted(attempt, fields["rank"], 1, 0, "exit code 1"))
         return self.cluster.send(reports.ReplicaExited(attempt, fields["rank"], exit_code=fields["code"]))
 
     def _event_lines(self) -> list[str]:

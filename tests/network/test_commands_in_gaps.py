@@ -14,7 +14,7 @@ from ffd.cli.debugging.shell import _use_through_gaps
 from ffd.cli.debugging.shell_session import ShellSession
 from ffd.cli.running.interrupts import Interrupts
 from ffd.cli.running.progress import Follower, Quiet
-from ffd.client import connection as _connection
+from ffd.client import connection
 from ffd.client.client import Client
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
@@ -30,7 +30,7 @@ def anyio_backend():
 @pytest.fixture
 async def gap(tmp_path, monkeypatch):
     """Return a client whose daemon has answered and gone, and a queue of the seconds that its calls will still wait."""
-    monkeypatch.setattr(_connection, "NOTIFY_AFTER_S", 0)
+    monkeypatch.setattr(connection, "NOTIFY_AFTER_S", 0)
     async with AsyncExitStack() as stack:
         async with served(tmp_path, listen=("grpc://127.0.0.1:0",), auth=FixedAuth(Principal("user"))) as daemon:
             client = await stack.enter_async_context(await Client.connect(daemon.server.addresses[0], token="any"))
@@ -52,7 +52,7 @@ def shell(client):
 @pytest.mark.parametrize(("command", "way_back"), [(run, "ffd wait w.1"), (shell, "ffd shell w.1")])
 async def test_a_command_waits_for_minutes_and_then_says_how_to_attach_again(gap, command, way_back):
     following = asyncio.create_task(command(gap.client))
-    assert await gap.waits.get() > _connection.FAILOVER_S / 2
+    assert await gap.waits.get() > connection.FAILOVER_S / 2
     gap.client.set_reconnect_timeout(1)
     with pytest.raises(Unavailable) as raised:
         await following
@@ -64,7 +64,7 @@ async def test_a_cancellation_ends_the_long_wait(gap):
     interrupts = Interrupts(may_ask=False)
     following = asyncio.create_task(follower.follow(gap.client, interrupts))
     await gap.waits.get()
-    async with asyncio.timeout(_connection.FAILOVER_S / 10):
+    async with asyncio.timeout(connection.FAILOVER_S / 10):
         await interrupts._cancel(gap.client, follower)
         with pytest.raises(Unavailable) as raised:
             await following

@@ -37,7 +37,7 @@ from ffd.api.connections.listen import Tls
 from ffd.cli import exit_codes
 from ffd.cli.running.control import _wait_for_each
 from ffd.cli.viewing.web_proxy import LocalProxy
-from ffd.client import connection as _connection
+from ffd.client import connection
 from ffd.client.client import Client
 from ffd.daemon.export.feed import Feed
 from ffd.errors import Unanswered, Unavailable
@@ -58,7 +58,7 @@ from ffd.proto.ffd.v1.exec_pb2 import ExecRequest
 from ffd.sdk.http.http1 import Http
 from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.sdk.task_api.transport import Transport
-from ffd.testing import postgres as _postgres
+from ffd.testing import postgres
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's socket filters")]
 
@@ -203,8 +203,8 @@ async def pod_session_with_gap(lab):
 
 
 async def postgres_connection(lab):
-    link = await lab.link(_postgres.server().port)
-    server = Server(PostgresSettings(dsn=_postgres.server().network_dsn("postgres", link.port).replace(LIVE, NAME)))
+    link = await lab.link(postgres.server().port)
+    server = Server(PostgresSettings(dsn=postgres.server().network_dsn("postgres", link.port).replace(LIVE, NAME)))
     lab.callback(server.drop_connections)
     await server.inspect_server(await server.connect(FOREVER_S))
     return link, ManagedConnection(server)
@@ -225,7 +225,7 @@ async def postgres_lock_of_dead_daemon(lab):
     async with connection.use(FOREVER_S) as db:
         await db.execute("SELECT pg_advisory_lock(1)")
     await link.cut()
-    standby = await asyncpg.connect(_postgres.server().dsn("postgres"))
+    standby = await asyncpg.connect(postgres.server().dsn("postgres"))
     lab.callback(standby.terminate)
     await lab.ends(standby.execute("SELECT pg_advisory_lock(1)"))
 
@@ -317,7 +317,7 @@ async def client_session_with_gap(lab):
     command = lab.start(run(SimpleNamespace(client=lambda **_: aclosing(client)), "hang"))
     await lab.ends(daemon.engine.runtime.has_started.wait())
     await link.cut()
-    await asyncio.sleep(_connection.KEEPALIVE_INTERVAL_S + _connection.KEEPALIVE_TIMEOUT_S + 1)
+    await asyncio.sleep(connection.KEEPALIVE_INTERVAL_S + connection.KEEPALIVE_TIMEOUT_S + 1)
     link.heal()
     assert not command.done()
 
@@ -331,7 +331,7 @@ async def ctrl_c_in_gap(lab, terminal):
     await lab.ends(daemon.engine.runtime.has_started.wait())
     await link.cut()
     await keys.send(ExecRequest(stdin=b"\x03"))
-    await asyncio.wait([command], timeout=_connection.KEEPALIVE_INTERVAL_S + _connection.KEEPALIVE_TIMEOUT_S + 3)
+    await asyncio.wait([command], timeout=connection.KEEPALIVE_INTERVAL_S + connection.KEEPALIVE_TIMEOUT_S + 3)
     link.heal()
     assert command.done() == bool(terminal)
     assert not terminal or isinstance(command.exception(), Unavailable)
@@ -514,7 +514,7 @@ def test_a_dead_peer_is_noticed_and_a_live_one_is_kept(table, tmp_path_factory, 
     resolve_name(monkeypatch)
     for name, values in SHORTENED.items():
         monkeypatch.setattr(tcp, name, tcp.Keepalive(*values))
-    _postgres.server()
+    postgres.server()
     for name in ("aiokafka", "nats", "redis.asyncio", "ffd.api.http.server"):  # an import would pause the other cases
         import_module(name)
 
@@ -538,7 +538,7 @@ def test_a_dead_peer_is_noticed_and_a_live_one_is_kept(table, tmp_path_factory, 
 
 def test_the_manual_states_the_real_limits():
     limits_s = {
-        "The command line": _connection.KEEPALIVE_INTERVAL_S + _connection.KEEPALIVE_TIMEOUT_S,
+        "The command line": connection.KEEPALIVE_INTERVAL_S + connection.KEEPALIVE_TIMEOUT_S,
         **dict.fromkeys(("The SDK", "Kubernetes", "Postgres", "Slurm workers"), tcp.RESUMABLE.limit_s),
         **dict.fromkeys(("Other clients", "The launchers"), tcp.PATIENT.limit_s),
         **dict.fromkeys(("A session's pod", "A backup"), tcp.SESSION.limit_s),

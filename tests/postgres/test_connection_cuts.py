@@ -19,7 +19,7 @@ import pytest
 from support import effort
 from support.postgres.wire_proxy import ANSWERED, Action, Message, WireProxy
 
-from ffd.client import connection as _connection
+from ffd.client import connection
 from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import Node
@@ -132,8 +132,8 @@ class SweepWatcher:
 def test_every_task_runs_exactly_once_whichever_message_is_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(_connection, "FIRST_PAUSE_S", 0.01)
-    monkeypatch.setattr(_connection, "LONGEST_PAUSE_S", 0.02)
+    monkeypatch.setattr(connection, "FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(connection, "LONGEST_PAUSE_S", 0.02)
     new_database("cuts")
     anyio.run(run_with_cuts, tmp_path, Cutter(seed), SweepWatcher(monkeypatch))
 

@@ -20,7 +20,7 @@ from ffd._runner.flight_recorder import report
 from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
 from ffd.core.causes.program_error import error_line, excerpt, has_lost_peer
-from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead
+from ffd.core.reports import DumpsRead, ReplicaExited, ReplicaStarted
 from ffd.core.row_parts.rank_states import ReplicaDumps
 from ffd.daemon.backend.staging import parse_dumps
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
@@ -58,7 +58,7 @@ def test_the_cause(case: Case, tmp_path: Path, capfd: pytest.CaptureFixture[str]
     for replica in sorted(range(count), key=lambda each: each != recording.first_replica):
         log = recording.logs[replica]
         for dumps in reported_dumps(tmp_path, ranks_in(log)[0] // size, size, count * size):
-            cluster.send(_DumpsRead(gang, replica, dumps))
+            cluster.send(DumpsRead(gang, replica, dumps))
         code, signal = (recording.exit_code, recording.signal) if replica == recording.first_replica else (-1, 15)
         tail = excerpt(log.encode(), cluster.state.limits.tail_bytes)
         cluster.send(ReplicaExited(gang, replica, exit_code=code, signal=signal, tail=tail))

@@ -9,7 +9,7 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.core.spec import Gang, Resources
 from ffd.plugins._runtime.slurm import allocations, commands, layout, protocol
@@ -57,7 +57,7 @@ def request_a_node(scripts, condition, *tables, **fields):
         directory.mkdir()
         [pool] = pools_of(settings, commands.parse_nodes(NODES))
         jobs = allocations.Allocations(settings, [pool], str(directory), "ffd-", lambda: None)
-        waiting = _BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", node_kind=pool.kind)
+        waiting = BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", node_kind=pool.kind)
         jobs.demand = [replace(waiting, **fields)]
         async with asyncio.timeout(30), asyncio.TaskGroup() as group:
             running = group.create_task(jobs.run())
@@ -281,7 +281,7 @@ def test_a_queued_job_excludes_a_host_only_during_its_rest(scripts, resting, cor
 
     (scripts.directory / "jobs").mkdir()
     [pool] = pools_of(SlurmSettings(), commands.parse_nodes(NODES))
-    waiting = _BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", ("n3.old",), node_kind=pool.kind)
+    waiting = BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", ("n3.old",), node_kind=pool.kind)
     first = new_daemon()
     first.demand = [waiting]
     asyncio.run(first._step())

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core.cluster.substitute_gpus import is_substitute
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.spec import Gang
 from ffd.plugins._runtime.slurm import commands, sbatch
 from ffd.plugins._runtime.slurm.job import Job
@@ -35,8 +35,8 @@ def pool_with(**fields):
 
 
 POOL = pool_with()
-OPEN = _BatchWaiting(gpus(1), Gang(), 1, node_kind=POOL.kind, accepts_substitutes=True)
-NAMED = _BatchWaiting(gpus(1, "H100"), Gang(), 1, node_kind=POOL.kind)
+OPEN = BatchWaiting(gpus(1), Gang(), 1, node_kind=POOL.kind, accepts_substitutes=True)
+NAMED = BatchWaiting(gpus(1, "H100"), Gang(), 1, node_kind=POOL.kind)
 
 
 def after_a_poll(waiting=OPEN, pool=POOL, **fields):

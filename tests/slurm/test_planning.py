@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ffd.core.cluster.batch_pools import pack, usable_ms
 from ffd.core.cluster.capacity import ClusterCapacity
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.role_request import joined
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources
@@ -38,7 +38,7 @@ POOL = pools_of(SlurmSettings(), NODES)[0]
 
 
 def waiting(request, replicas=1, count=1, topology="any", **fields):
-    return _BatchWaiting(request, Gang(replicas, topology=topology), count, node_kind=POOL.kind, **fields)
+    return BatchWaiting(request, Gang(replicas, topology=topology), count, node_kind=POOL.kind, **fields)
 
 
 def submitted(demand, held=(), max_jobs_count=10):

@@ -21,7 +21,7 @@ from functools import cache, wraps
 import pytest
 from hypothesis import is_hypothesis_test
 
-from ffd.testing import postgres as _postgres
+from ffd.testing import postgres
 
 CI_TIMEOUT_S, FULL_TIMEOUT_S = 600, 3_600
 BY_PATH = {
@@ -102,8 +102,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         names = _markers_of(item)
         for name in names - own:
             item.add_marker(name)
-        if "postgres" in names and _postgres.programs() is None:
-            item.add_marker(pytest.mark.skip(reason=_postgres.NO_POSTGRES))
+        if "postgres" in names and postgres.programs() is None:
+            item.add_marker(pytest.mark.skip(reason=postgres.NO_POSTGRES))
         if "timeout" not in names and names & {"slow", "scaled"}:
             is_full = "full" in names or config.getoption("effort") == "full"
             item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S if is_full else CI_TIMEOUT_S))
@@ -119,7 +119,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 @pytest.fixture(scope="session", autouse=True)
 def _no_postgres_in_quick_tier() -> Iterator[None]:
     """Apply `refuse_in_quick_tier` to the Postgres server, which ships with ffd and so cannot call it."""
-    create = _postgres.PostgresServer.__init__
+    create = postgres.PostgresServer.__init__
 
     @wraps(create)
     def checked(*args: object, **kwargs: object) -> None:
@@ -127,5 +127,5 @@ def _no_postgres_in_quick_tier() -> Iterator[None]:
         create(*args, **kwargs)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_postgres.PostgresServer, "__init__", checked)
+        patch.setattr(postgres.PostgresServer, "__init__", checked)
         yield

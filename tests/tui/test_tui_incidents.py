@@ -14,7 +14,7 @@ from ffd.core.commands import Done
 from ffd.core.overview_pages import Alert, MapNode, OverviewPage
 from ffd.core.pages import NodePage, RetryPage, RetryTaskPage, StreakPage, WorkflowPage
 from ffd.protocol.shapes import LogLines
-from ffd.tui import log_search as _log_search
+from ffd.tui import log_search
 from ffd.tui.bulk import BulkAction
 from ffd.tui.tenant_styles import TenantStyles
 from ffd.tui.widgets.rack_map import cells_of
@@ -77,7 +77,7 @@ async def test_a_filter_finds_names_beyond_the_loaded_rows(dashboard: Open, clie
 def test_a_log_search_does_not_depend_on_where_chunks_end(seed: int) -> None:
     rng = random.Random(seed)
     lines = [rng.choice(("loss NaN", "größe 1", "n\x1b[31man", "nan\r100%", "na", "n")) for _ in range(50)]
-    data, search = "\n".join(lines).encode(), _log_search.LogSearch("nan")
+    data, search = "\n".join(lines).encode(), log_search.LogSearch("nan")
     cuts = [0, *sorted(rng.sample(range(len(data)), 40)), len(data)]
     for start, end in itertools.pairwise(cuts):
         for rank in (0, 1):

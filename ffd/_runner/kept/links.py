@@ -41,7 +41,7 @@ NO_LINKS = (errno.EXDEV, errno.EPERM, errno.EACCES, errno.EROFS, errno.ENOTSUP, 
 class Record(NamedTuple):
     """A checkpoint's description, which is saved in `ID.json` and sent to the daemon.
 
-    See `ffd.core.model._KeptCheckpoint` for the fields.
+    See `ffd.core.model.KeptCheckpoint` for the fields.
     """
 
     saved_at_ms: int

@@ -14,7 +14,7 @@ from ffd.api.grpc.server import Send, streaming, unary
 from ffd.api.operations import idle_gpus, tenants, usage
 from ffd.api.server_context import ServerContext
 from ffd.core.commands import Cordon, Drain, NodesMarked, TenantSet, Uncordon
-from ffd.core.pages import _MIN_IDLE_MS, DaemonPage, IdleReport, NodeDetail, UsageReport
+from ffd.core.pages import MIN_IDLE_MS, DaemonPage, IdleReport, NodeDetail, UsageReport
 from ffd.core.quota.tenant_rules import TENANT_RULES
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
@@ -88,7 +88,7 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("idle_gpus")
     async def IdleGpus(self, access: Access, request: pb.IdleGpusRequest) -> IdleReport:
-        min_idle_ms = request.min_idle_ms if request.HasField("min_idle_ms") else _MIN_IDLE_MS
+        min_idle_ms = request.min_idle_ms if request.HasField("min_idle_ms") else MIN_IDLE_MS
         return await idle_gpus.idle_gpus(access, min_idle_ms, request.project)
 
     @unary("cordon")

@@ -43,8 +43,7 @@ from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd.api.operations.exec_sessions import ExecSession
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.protocol import heartbeats as _heartbeats
-from ffd.protocol import notes as _notes
+from ffd.protocol import heartbeats, notes
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto
 from ffd.protocol.problem import DetailsCodec, to_grpc
@@ -90,10 +89,10 @@ def unary(
                 with server.traffic.waiting() if waits else _time_limit(stream, server.limits):
                     request = _requests(stream, server.limits) if many else await _single_request(stream, server.limits)
                     await access.recheck()
-                    _notes.collect()
+                    notes.collect()
                     reply = await method(self, access, (authorization, request) if with_authorization else request)
-                if notes := _notes.header():
-                    await stream.send_initial_metadata(metadata=notes)
+                if header := notes.header():
+                    await stream.send_initial_metadata(metadata=header)
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
                 # as soon as no calls remain.
@@ -164,9 +163,9 @@ def bidirectional(
 @asynccontextmanager
 async def _responding(stream: Stream, limits: ApiLimits) -> AsyncIterator[Send]:
     """Tell the client that its stream was accepted, and yield the function that sends a response."""
-    if stream.metadata and _heartbeats.REQUEST_HEADER in stream.metadata:
-        await stream.send_initial_metadata(metadata={_heartbeats.INTERVAL_HEADER: str(limits.heartbeat_ms)})
-        async with _heartbeats.Sender(stream).beating(limits.heartbeat_ms / 1000) as send:
+    if stream.metadata and heartbeats.REQUEST_HEADER in stream.metadata:
+        await stream.send_initial_metadata(metadata={heartbeats.INTERVAL_HEADER: str(limits.heartbeat_ms)})
+        async with heartbeats.Sender(stream).beating(limits.heartbeat_ms / 1000) as send:
             yield send
     else:
         await stream.send_initial_metadata()
@@ -176,11 +175,11 @@ async def _responding(stream: Stream, limits: ApiLimits) -> AsyncIterator[Send]:
 @contextmanager
 def _expecting_heartbeats(stream: Stream, limits: ApiLimits, forwarding: Forwarding) -> Iterator[None]:
     """Interrupt the block if a client behind a proxy has vanished. `_detect_dead_peer` sees only the proxy."""
-    is_expected = forwarding.is_forwarded and _heartbeats.REQUEST_HEADER in (stream.metadata or ())
+    is_expected = forwarding.is_forwarded and heartbeats.REQUEST_HEADER in (stream.metadata or ())
     interval_s = limits.heartbeat_ms / 1000 if is_expected else 0
     with (
         anyio.CancelScope() as scope,
-        _heartbeats.on_silence(stream, interval_s, scope.cancel, _heartbeats.SESSION_MISSED_COUNT),
+        heartbeats.on_silence(stream, interval_s, scope.cancel, heartbeats.SESSION_MISSED_COUNT),
     ):
         yield
     if scope.cancelled_caught:

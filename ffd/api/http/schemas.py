@@ -14,7 +14,7 @@ from msgspec import Meta
 from ffd.core.commands import NodesMarked
 from ffd.core.model import ItemState
 from ffd.core.pages import (
-    _MIN_IDLE_MS,
+    MIN_IDLE_MS,
     DrainPage,
     EventPage,
     GpuPage,
@@ -45,7 +45,7 @@ class Scope(Query):
 
 
 class ListIdleGpus(Query):
-    min_idle_ms: Int = _MIN_IDLE_MS
+    min_idle_ms: Int = MIN_IDLE_MS
     project: str = ""
 
 

@@ -41,7 +41,7 @@ from ffd.api.limits import MAX_HEADER_BYTES, ApiLimits, header_too_large, limit_
 from ffd.api.server_context import ServerContext
 from ffd.api.web.site import Site, is_site_path
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
-from ffd.protocol import notes as _notes
+from ffd.protocol import notes
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.problem import Problem, problem
 
@@ -133,7 +133,7 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Next) -> web.StreamResponse:
-        _notes.collect()
+        notes.collect()
         response = await self._respond(request, handler)
         if _is_worth_compressing(request, response):
             response.enable_compression(web.ContentCoding.gzip)
@@ -434,7 +434,7 @@ def _wants_stream(request: web.Request, route: Route) -> bool:
 
 
 async def _add_notes(request: web.Request, response: web.StreamResponse) -> None:
-    response.headers.update(_notes.header())
+    response.headers.update(notes.header())
 
 
 def _response(result: Any) -> web.Response:

@@ -20,7 +20,7 @@ from ffd.api.limits import check_name
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal, is_within
-from ffd.protocol.notice_shapes import _KINDS_HINT, NOTICE_KINDS, NoticeDelivery, NoticePage, RunWish
+from ffd.protocol.notice_shapes import KINDS_HINT, NOTICE_KINDS, NoticeDelivery, NoticePage, RunWish
 
 if TYPE_CHECKING:
     from ffd.plugins.event_sink import SinkSettings
@@ -98,7 +98,7 @@ def _check_kinds(on: Sequence[str]) -> tuple[str, ...]:
         return ()
     for word in on:
         if word not in NOTICE_KINDS:
-            raise Refusal(f"`on` has the unexpected value {word[:80]!r}", field="on", hint=_KINDS_HINT)
+            raise Refusal(f"`on` has the unexpected value {word[:80]!r}", field="on", hint=KINDS_HINT)
     return tuple(kind for kind in NOTICE_KINDS if kind in on)
 
 

@@ -20,7 +20,7 @@ from ffd.api.submit.submission import Submitter
 from ffd.compiler.source.used_documents import used_documents
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import SchedulePage, ScheduleSource
-from ffd.protocol.shapes import _SCHEDULE_LABEL, Submission
+from ffd.protocol.shapes import SCHEDULE_LABEL, Submission
 
 _IGNORED_FIELDS = ("project", "default_project")  # The project identifies a schedule, like its name.
 _UNORDERED_FIELDS = ("params", "params_text", "labels", "documents")  # The order inside a parameter's value counts.
@@ -93,4 +93,4 @@ async def source_of(submission: Submission, submitter: Submitter) -> ScheduleSou
 
 
 def _given_labels(submission: Submission) -> dict[str, str]:
-    return {name: value for name, value in submission.labels.items() if name != _SCHEDULE_LABEL}
+    return {name: value for name, value in submission.labels.items() if name != SCHEDULE_LABEL}

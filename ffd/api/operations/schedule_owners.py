@@ -19,7 +19,7 @@ from ffd.api.auth.permissions import holds
 from ffd.errors import Refusal
 from ffd.plugins.interfaces.records import Changes, Records
 from ffd.plugins.ports import Auth, Principal
-from ffd.protocol.schedule_shapes import _NEVER, SchedulePage, Timetable
+from ffd.protocol.schedule_shapes import NEVER, SchedulePage, Timetable
 
 OWNERS = "schedule-owner/"  # a record prefix, followed by "PROJECT NAME"
 AUTHORS = "schedule-author/"  # likewise; the record exists only if the schedule was resumed after it was last set
@@ -91,7 +91,7 @@ async def take_ownership(
     """
     caller = access.principal
     job = msgspec.json.encode(identities.identity_of(caller)) if caller.is_job else None
-    if timetable.cron == _NEVER:  # No run uses the owner's permissions.
+    if timetable.cron == NEVER:  # No run uses the owner's permissions.
         return {OWNERS + key: job}, ()
     if not hasattr(auth, "lookup") and not hasattr(auth, "recall"):
         return {OWNERS + key: job}, (NO_LOOKUP_WARNING,)

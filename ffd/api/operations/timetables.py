@@ -18,7 +18,7 @@ from cronsim import CronSim, CronSimError
 from ffd.compiler.scalars import WORKFLOW_NAME
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
-from ffd.protocol.schedule_shapes import _NEVER, DEFAULT_CATCH_UP_MS, OVERLAP_POLICIES, Timetable
+from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, NEVER, OVERLAP_POLICIES, Timetable
 
 CRON_CHARS = 200
 MAX_CATCH_UP_MS = 31 * 86_400_000
@@ -57,7 +57,7 @@ def check(timetable: Timetable, now_ms: int) -> None:
         return
     if not cron:
         raise Refusal("a schedule needs `cron` or `on`", field="cron", hint=CRON_HINT)
-    if cron == _NEVER:
+    if cron == NEVER:
         return
     if len(cron) > CRON_CHARS or len(cron.split()) != 5:
         raise Refusal(f"expected a cron expression with 5 fields, got {cron[:80]!r}", field="cron", hint=CRON_HINT)
@@ -82,7 +82,7 @@ def _check_trigger(timetable: Timetable) -> None:
 
 def times_after(timetable: Timetable, after_ms: int) -> Iterator[int]:
     """Yield the scheduled times that are later than `after_ms`, in ascending order."""
-    if timetable.on or timetable.cron == _NEVER:
+    if timetable.on or timetable.cron == NEVER:
         return
     zone = ZoneInfo(timetable.timezone)
     start = datetime.fromtimestamp(after_ms // 1000, zone)

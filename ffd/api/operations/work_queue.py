@@ -12,7 +12,7 @@ from ffd._portable.work_queue import (
 )
 from ffd.api.access import Access
 from ffd.api.limits import check_name, check_non_negative
-from ffd.core.reports import _ValueRequested
+from ffd.core.reports import ValueRequested
 from ffd.errors import Refusal
 from ffd.protocol.work_queue import TakenValue, ValueRequest
 
@@ -35,7 +35,7 @@ async def take_value(access: Access, request: ValueRequest) -> TakenValue:
     if len(request.inputs) > MAX_INPUTS_COUNT or any(len(text) > MAX_INPUT_CHARS for text in texts):
         message = f"inputs can have up to {MAX_INPUTS_COUNT} names and versions of {MAX_INPUT_CHARS} characters"
         raise Refusal(message, code="limit", field="inputs")
-    report = _ValueRequested(
+    report = ValueRequested(
         attempt=access.attempt,
         call=request.call,
         digest=request.digest,

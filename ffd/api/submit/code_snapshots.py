@@ -20,7 +20,7 @@ from ffd.api.limits import ApiLimits, limit_exceeded
 from ffd.core.quota.teams import team_of
 from ffd.core.spec import WHOLE_SNAPSHOT, Code, Spec
 from ffd.errors import Refusal
-from ffd.protocol.shapes import PENDING_CODE, CodeRequest, Submission, _NeededFile
+from ffd.protocol.shapes import PENDING_CODE, CodeRequest, NeededFileShape, Submission
 
 if TYPE_CHECKING:
     from ffd._portable.program_problems import NeededFile
@@ -50,7 +50,7 @@ def code_request(
     spec: Spec, limits: ApiLimits, files: Sequence[NeededFile], checkpoints: tuple[str, ...]
 ) -> CodeRequest:
     code = spec.code or Code("")
-    needed_files = tuple(_NeededFile(*file) for file in files)
+    needed_files = tuple(NeededFileShape(*file) for file in files)
     return CodeRequest(code.path, code.exclude, code.include, limits.code_bytes, needed_files, checkpoints)
 
 

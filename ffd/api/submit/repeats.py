@@ -38,8 +38,8 @@ from ffd.core.workflow.files.written_paths import Collision, snapshot_checkpoint
 from ffd.core.workflow.one_line import COMMAND_FILENAME, STDIN_WARNING
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
-from ffd.protocol.notice_shapes import _NOTIFY_LABEL, _is_wish
-from ffd.protocol.shapes import _FROM_LABEL, _SCHEDULE_LABEL, _SHELL_LABEL, Submission
+from ffd.protocol.notice_shapes import NOTIFY_LABEL, asks_for_notices
+from ffd.protocol.shapes import FROM_LABEL, SCHEDULE_LABEL, SHELL_LABEL, Submission
 
 COMMAND_CHARS = 200_000
 
@@ -64,7 +64,7 @@ async def find_repeat(access: Access, capabilities: Capabilities, request: Submi
             f"{row.handle} belongs to the project {row.project}, whose code and secrets {request.project} cannot use",
             f"repeat it in {row.project}, or get its files with `{command}` and submit those",
         )
-    if _SHELL_LABEL in row.labels:
+    if SHELL_LABEL in row.labels:
         raise _conflict(f"{row.handle} is a shell, which cannot be repeated", "open a new one with `ffd shell`")
 
     stored = replace(request, project=row.project, params=original.given, params_text={})
@@ -186,10 +186,10 @@ class Repeat:
         # The file's labels can depend on the parameters, so only the labels that came with the request are copied.
         labels = {name: value for name, value in row.labels.items() if self.original.spec.labels.get(name) != value}
         if row.scheduled_at:
-            labels.pop(_SCHEDULE_LABEL, None)
-        if _is_wish(labels.get(_NOTIFY_LABEL, "")):  # That was the wish of the original's submitter.
-            del labels[_NOTIFY_LABEL]
-        labels |= request.labels | {_FROM_LABEL: row.handle}
+            labels.pop(SCHEDULE_LABEL, None)
+        if asks_for_notices(labels.get(NOTIFY_LABEL, "")):  # That was the wish of the original's submitter.
+            del labels[NOTIFY_LABEL]
+        labels |= request.labels | {FROM_LABEL: row.handle}
         secrets = await own_keys(access, row.id, row.by, keys - request.secrets.keys()) | request.secrets
         submission = replace(submission, params=params, labels=labels, secrets=secrets)
 

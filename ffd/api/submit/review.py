@@ -51,9 +51,9 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Auth, Capabilities
 from ffd.plugins.secrets.values import MissingSecretWarning
 from ffd.plugins.support import tenant_policy
-from ffd.protocol.notice_shapes import _label_warnings
+from ffd.protocol.notice_shapes import label_warnings
 from ffd.protocol.problem import DocumentRefusal
-from ffd.protocol.shapes import _SHELL_LABEL, PENDING_CODE, Submission
+from ffd.protocol.shapes import PENDING_CODE, SHELL_LABEL, Submission
 
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive
@@ -153,7 +153,7 @@ class Review(msgspec.Struct):
         self.warnings += subject_warnings(auth, compiled.approvers)
         self.warnings += await case_warnings(engine, auth, compiled.approvers)
         self.warnings += number_warnings(self.spec, submission.params_text)
-        self.warnings += _label_warnings(self.spec.labels | submission.labels)
+        self.warnings += label_warnings(self.spec.labels | submission.labels)
 
         params = self.params
         if self.run:  # The artifacts that the run already names were checked when it got them.
@@ -246,7 +246,7 @@ class Review(msgspec.Struct):
 
     async def _check_checkpoints(self) -> None:
         """Check that the tasks' checkpoints reach their next attempts. A shell has no next attempt."""
-        if _SHELL_LABEL in self.spec.labels:
+        if SHELL_LABEL in self.spec.labels:
             return
         tasks = (*self.spec.tasks, *self.spec.finally_tasks)
         check_checkpoints(tasks, self.capabilities, self.params, self.uses_snapshot)

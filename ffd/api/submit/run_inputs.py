@@ -22,7 +22,7 @@ from ffd.core.pages import WorkflowPage
 from ffd.core.spec import RunInput
 from ffd.core.workflow.files.run_references import find_references
 from ffd.errors import Refusal
-from ffd.protocol.shapes import _SCHEDULE_LABEL
+from ffd.protocol.shapes import SCHEDULE_LABEL
 
 NEWEST_SELECTORS = ("", "latest", "succeeded")
 NO_RUN_YET = ".0"  # No run has this number.
@@ -75,7 +75,7 @@ async def _needs_no_inputs(review: Review) -> bool:
     submission = review.submission
     if review.run is not None:
         return False
-    if submission.dry_run and _SCHEDULE_LABEL in submission.labels:
+    if submission.dry_run and SCHEDULE_LABEL in submission.labels:
         return True
     return bool(submission.key) and await review.access.engine.has_submitted(review.project, submission.key)
 

@@ -31,7 +31,7 @@ from ffd.core.packed_env import has_inputs, input_uris, pack_shell, python_lock,
 from ffd.core.spec import SCHEME, WHOLE_MILLIS, Resources, Task
 from ffd.core.text import some
 from ffd.errors import Refusal
-from ffd.protocol.shapes import _SHELL_LABEL, Submission, SubmitResult
+from ffd.protocol.shapes import SHELL_LABEL, Submission, SubmitResult
 from ffd.protocol.trial import WATCH_LEASE, SharedPlaces
 from ffd.views.shell_source import ShellSource
 
@@ -99,7 +99,7 @@ async def submit_shell(
         document = {"description": settings["source"], "defaults": fields}
         code = {"code": page.code, "code_commit": page.code_commit, "base_dir": source.base_dir}
         submission = replace(submission, project=page.project, params={}, params_text={}, secrets=keys, **code)
-    document |= {"name": NAME, "labels": {_SHELL_LABEL: "true"}, "tasks": {NAME: TRIAL_TASK if is_trial else TASK}}
+    document |= {"name": NAME, "labels": {SHELL_LABEL: "true"}, "tasks": {NAME: TRIAL_TASK if is_trial else TASK}}
     submission = replace(submission, source=msgspec.json.encode(document), format="json", documents={})
     result, command = await submitter.prepare(access, submission)
     access.require("exec", result.project, owner=access.principal.name)

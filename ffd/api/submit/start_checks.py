@@ -36,7 +36,7 @@ from ffd.core.packed_env import declared_variables, python_lock, shell_settings
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task
 from ffd.plugins.ports import Capabilities
-from ffd.protocol.shapes import _SHELL_LABEL
+from ffd.protocol.shapes import SHELL_LABEL
 
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive
@@ -223,7 +223,7 @@ def may_have_faults(spec: Spec) -> bool:
 
 
 def _starts(spec: Spec, waits: bool) -> Iterator[_Start]:
-    if _SHELL_LABEL in spec.labels:
+    if SHELL_LABEL in spec.labels:
         return  # The command of a shell does not exist until its task starts.
     finally_names = {task.name for task in spec.finally_tasks}
     resolvers = {task.name for task in spec.tasks[:TASKS_COUNT] if task.resolves_python}

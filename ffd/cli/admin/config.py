@@ -109,15 +109,15 @@ def daemon(file: str | None, check: str | None, form: str) -> None:
 def _check_like_a_daemon(settings: Settings, *, is_lenient: bool) -> None:
     """Repeat those checks of a starting daemon that need none of its files, variables or servers."""
     from ffd.daemon.bootstrap import check_runtime
-    from ffd.plugins import registry as _registry
+    from ffd.plugins import registry
     from ffd.plugins.sinks.loader import load_sink_types
     from ffd.protocol.advertised import advertised_address
 
     for name in ("advertise", "advertise_to_tasks", "advertise_to_clients"):
         advertised_address(getattr(settings.daemon, name), f"daemon.{name}")
     try:
-        _registry.find("runtime", settings.daemon.runtime)
-        _registry.find("store", settings.daemon.store)
+        registry.find("runtime", settings.daemon.runtime)
+        registry.find("store", settings.daemon.store)
         load_sink_types(settings.of_plugin("export"))
     except WrongSettings as error:
         if not is_lenient:

@@ -190,7 +190,7 @@ def _check_store(settings: Settings) -> list[Finding]:
     several machines share, unless `local.allow_shared_store` is set.
     """
     from ffd.daemon.bootstrap import check_shared_store
-    from ffd.plugins import registry as _registry
+    from ffd.plugins import registry
     from ffd.plugins.interfaces import optional
 
     daemon, database = settings.daemon, settings.of_plugin("postgres")
@@ -205,7 +205,7 @@ def _check_store(settings: Settings) -> list[Finding]:
             )
         ]
     try:
-        store, runtime = _registry.find("store", daemon.store), _registry.find("runtime", daemon.runtime)
+        store, runtime = registry.find("store", daemon.store), registry.find("runtime", daemon.runtime)
     except FfdError:  # `_check_plugins` reports this error
         return []
     try:
@@ -218,14 +218,14 @@ def _check_store(settings: Settings) -> list[Finding]:
 def _check_plugins(settings: Settings, projects: tuple[str, ...]) -> list[Finding]:
     """Run the diagnostic checks provided by the configured store and runtime plugins."""
     from ffd.daemon.bootstrap import check_runtime
-    from ffd.plugins import registry as _registry
+    from ffd.plugins import registry
     from ffd.plugins.interfaces import optional
 
     findings = []
     for kind in ("store", "runtime"):
         name = getattr(settings.daemon, kind)
         try:
-            plugin = _registry.find(kind, name)
+            plugin = registry.find(kind, name)
         except FfdError as error:
             findings.append(Finding(kind, FAIL, error.message, error.hint))
             continue

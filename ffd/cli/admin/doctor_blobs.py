@@ -39,16 +39,16 @@ def check_references(settings: Settings) -> list[Finding]:
 def check_blobs(settings: Settings) -> list[Finding]:
     """Check that a configured blob store is usable, and that head nodes which share a store have one."""
     from ffd.daemon.bootstrap import UNSHARED_BLOBS, UNSHARED_BLOBS_HINT, has_unshared_blobs
-    from ffd.plugins import registry as _registry
+    from ffd.plugins import registry
     from ffd.plugins.blobs import open_blob_store
     from ffd.plugins.interfaces import optional
 
     daemon, blobs = settings.daemon, settings.of_plugin("blobs")
     if not blobs.url:
         with suppress(FfdError):  # another check reports unknown plugins
-            runtime = _registry.find("runtime", daemon.runtime)
+            runtime = registry.find("runtime", daemon.runtime)
             capabilities = optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime))
-            if has_unshared_blobs(settings, _registry.find("store", daemon.store), capabilities):
+            if has_unshared_blobs(settings, registry.find("store", daemon.store), capabilities):
                 return [Finding("blobs", "warn", UNSHARED_BLOBS, UNSHARED_BLOBS_HINT)]
         return []
 

@@ -343,9 +343,9 @@ def gpus(session: Session, form: str, idle: bool = False, min_idle_ms: int | Non
     """
     if idle:
         from ffd.cli.capacity.idle_gpus import print_idle
-        from ffd.core.pages import _MIN_IDLE_MS
+        from ffd.core.pages import MIN_IDLE_MS
 
-        at_least_ms = _MIN_IDLE_MS if min_idle_ms is None else min_idle_ms
+        at_least_ms = MIN_IDLE_MS if min_idle_ms is None else min_idle_ms
         project = session.flags.get("project", "")
         print_idle(session.read(lambda client: client.idle_gpus(at_least_ms, project=project)), at_least_ms, form)
         return

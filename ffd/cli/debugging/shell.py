@@ -146,10 +146,10 @@ async def use_shell(opened: ShellSession, handle: str, detach: bool) -> int:
 async def _unfinished_shell(client: Client, target: Target, given: dict[str, Any]) -> WorkflowPage | None:
     """Return the workflow that `target` names if it is a shell that can be entered."""
     from ffd.core.model import TERMINAL
-    from ffd.protocol.shapes import _SHELL_LABEL
+    from ffd.protocol.shapes import SHELL_LABEL
 
     page = await client.get(target.workflow)
-    if _SHELL_LABEL not in page.labels:
+    if SHELL_LABEL not in page.labels:
         return None
     if target.workflow not in (page.handle, str(page.id)) and page.by != (await client.whoami()).name:
         hint = "name the shell with its number; `ffd ls --name shell` lists them"

@@ -9,7 +9,7 @@ import msgspec
 
 from ffd._portable.contexts import Config, Value
 from ffd.errors import FfdError
-from ffd.sdk.calls import _format_validation_error
+from ffd.sdk.calls import format_validation_error
 
 
 def decode_config(values: list[list[str]]) -> Config:
@@ -25,6 +25,6 @@ def encode_error(error: FfdError) -> bytes:
     kind = next(kind for kind in type(error).__mro__ if kind.__module__ == FfdError.__module__)
     fields = {"message": error.message, "code": error.code, "hint": error.hint, "field": error.field}
     if faults := getattr(error, "faults", ()):
-        fields["message"] = "\n".join(map(_format_validation_error, msgspec.to_builtins(faults)))
+        fields["message"] = "\n".join(map(format_validation_error, msgspec.to_builtins(faults)))
         fields["hint"] = ""
     return encode_reply(error=kind.__name__, **fields)

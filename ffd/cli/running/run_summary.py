@@ -26,7 +26,7 @@ from ffd.display.expiry import expiry_text
 from ffd.display.results import result_lines
 from ffd.errors import Refusal, Unavailable
 from ffd.protocol.gang_roles import lead_ranks
-from ffd.protocol.shapes import _FROM_LABEL
+from ffd.protocol.shapes import FROM_LABEL
 
 if TYPE_CHECKING:
     from ffd.cli.session import Session
@@ -105,7 +105,7 @@ async def _outcome_lines(
             summary += results
         elif not hints.has_trial_table:
             summary += await _last_task_lines(client, board, page, ffd, is_printed)
-        if _FROM_LABEL in page.labels and await _is_all_cached(client, page):
+        if FROM_LABEL in page.labels and await _is_all_cached(client, page):
             summary.append("every result came from the cache; to compute them again, repeat the run with --no-cache")
         return [*summary, *_format_commands([("output", f"{ffd} logs", page.handle)])]
     if page.cause is not None:

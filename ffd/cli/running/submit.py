@@ -122,9 +122,9 @@ class WorkflowSubmission(NamedTuple):
         if self.after:
             options["after"] = self.after
         if self.notify:
-            from ffd.protocol.notice_shapes import _NOTIFY_LABEL, NOTICE_KINDS
+            from ffd.protocol.notice_shapes import NOTICE_KINDS, NOTIFY_LABEL
 
-            options["labels"] = {_NOTIFY_LABEL: ",".join(NOTICE_KINDS)}
+            options["labels"] = {NOTIFY_LABEL: ",".join(NOTICE_KINDS)}
         if self.repeat.from_run:
             options |= self.repeat._asdict()
             if not self.source.data and not self.source.is_stored:  # The daemon would use the stored file.

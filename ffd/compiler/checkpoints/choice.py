@@ -20,10 +20,10 @@ from ffd.compiler.diagnostics import Diagnostics, Path, quote
 from ffd.compiler.interpolation import Site
 from ffd.compiler.raw import RawCheckpoint
 from ffd.core.expr import references
-from ffd.core.spec import Checkpoint, Task, _Ranking
+from ffd.core.spec import Checkpoint, Ranking, Task
 
 
-def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> _Ranking | None:
+def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> Ranking | None:
     """Return the value of `checkpoint.keep`, or None if it is unset or invalid."""
     if raw.keep is UNSET:
         return None
@@ -31,9 +31,9 @@ def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> _Ranking |
         faults.add(path, "`checkpoint.keep` needs `checkpoint.each`", hint="add `each`, or remove `keep`")
         return None
     if raw.keep.highest is not UNSET and raw.keep.lowest is UNSET:
-        return _Ranking(raw.keep.by, highest=raw.keep.highest)
+        return Ranking(raw.keep.by, highest=raw.keep.highest)
     if raw.keep.lowest is not UNSET and raw.keep.highest is UNSET:
-        return _Ranking(raw.keep.by, lowest=raw.keep.lowest)
+        return Ranking(raw.keep.by, lowest=raw.keep.lowest)
     faults.add(path, "`checkpoint.keep` needs either `highest` or `lowest`", hint="write {highest: 3, by: score}")
     return None
 
@@ -56,7 +56,7 @@ def check_keep(
 
 def with_choices(checkpoint: Checkpoint, readers: Sequence[Task], sites: Sequence[Site]) -> Checkpoint:
     """Return `checkpoint` with `keeps_all` and `chosen_by` set. `sites` lists all expressions of the file."""
-    rankings: dict[_Ranking, None] = {}
+    rankings: dict[Ranking, None] = {}
     for reader in readers:
         variable = f"tasks.{reader.name}.succeeded.item"
         choice = _choice_pattern(reader.name)
@@ -69,9 +69,9 @@ def with_choices(checkpoint: Checkpoint, readers: Sequence[Task], sites: Sequenc
                 if not _is_score(reader, output):
                     return replace(checkpoint, keeps_all=True)
                 if function == "argmax":
-                    rankings[_Ranking(output, highest=1)] = None
+                    rankings[Ranking(output, highest=1)] = None
                 else:
-                    rankings[_Ranking(output, lowest=1)] = None
+                    rankings[Ranking(output, lowest=1)] = None
     return replace(checkpoint, keeps_all=bool(rankings), chosen_by=tuple(rankings))
 
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from ffd.compiler.diagnostics import Diagnostics
 from ffd.core.packed_env import entry_values
 from ffd.core.roles import role_tasks
-from ffd.core.spec import _RUN_DIR_PREFIX, SUBWORKFLOW_SEPARATOR, Spec, Task, Text
+from ffd.core.spec import RUN_DIR_PREFIX, SUBWORKFLOW_SEPARATOR, Spec, Task, Text
 
 _RUN_DIR_ENTRY = re.compile(r"""FFD_RUN_DIR\}?"?(?:/"?(\w[\w.-]*))?""")  # The group is the name that follows, if any.
 
@@ -77,7 +77,7 @@ def _fixed_path(task: Task) -> str:
 
 def _has_path(text: str, path: str) -> bool:
     """Return whether `text` names `$FFD_RUN_DIR/out`, also in two steps, as in `cd $FFD_RUN_DIR; ls out`."""
-    name = posixpath.normpath("/" + _RUN_DIR_PREFIX.sub("", path).lstrip("/")).split("/")[1]
+    name = posixpath.normpath("/" + RUN_DIR_PREFIX.sub("", path).lstrip("/")).split("/")[1]
     entries = _RUN_DIR_ENTRY.findall(text)
     if not name or name in entries:
         return True

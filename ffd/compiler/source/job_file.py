@@ -23,7 +23,7 @@ import yaml
 from ffd._portable import job_quoting
 from ffd.compiler.source import parse_source
 from ffd.core.repetitions import MEAN_OVER_LABEL
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 from ffd.core.workflow.one_line import COMMAND_FILENAME, ONE_LINE_TASK, SPLIT_DATA_VARIABLE
 from ffd.errors import Refusal
 
@@ -118,8 +118,8 @@ class JobFile:
             "input": tuple(f"{path}={typed(uri)}" for path, uri in task.get("inputs", {}).items()),
             "tensorboard": typed(task.get("metrics", {}).get("tensorboard", "")),
             "regex": task.get("metrics", {}).get("regex"),
-            "minimize": labels.get(_MINIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
-            "maximize": labels.get(_MAXIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
+            "minimize": labels.get(MINIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
+            "maximize": labels.get(MAXIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
             "mean_over": tuple(filter(None, labels.get(MEAN_OVER_LABEL, "").split(","))),
             "checkpoint": typed(task.get("checkpoint", {}).get("path", "")),
             "accept_doubt": tuple(task.get("accept_doubts", ())),

@@ -40,17 +40,17 @@ from ffd.core.expr import LIMITS, ExprError, declared_type, references, renamed
 from ffd.core.packed_env import map_values
 from ffd.core.roles import map_roles
 from ffd.core.spec import (
+    CopyTemplate,
     Need,
     NeedOutcome,
     OutputType,
     Param,
+    Result,
     Spec,
     SubworkflowCopy,
     Task,
     Template,
     Text,
-    _CopyTemplate,
-    _Result,
 )
 
 Rename = Callable[[str], str]
@@ -74,7 +74,7 @@ class Child(NamedTuple):
     spec: Spec
     values: Mapping[str, Any]
     later: dict[str, str]
-    template: _CopyTemplate | None = None
+    template: CopyTemplate | None = None
     list_needs: tuple[str, ...] = ()
 
 
@@ -115,21 +115,21 @@ def template_tasks(spec: Spec) -> set[str]:
     return {name for copy in spec.subworkflows if copy.template is not None for name in copy.tasks}
 
 
-def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
+def searched_results(subworkflow: Subworkflow) -> dict[str, Result]:
     """Return the task outputs that a parent can read by name although the sub-workflow does not declare them.
 
     A name in the sub-workflow's top-level `outputs` hides a task's output of the same name.
     """
-    results: dict[str, _Result] = {}
+    results: dict[str, Result] = {}
     for name, (task, *_) in subworkflow.outputs.items():
         if name in subworkflow.results:
             continue
-        found = {name: _Result(f"tasks.{task.name}.outputs.{name}", task.outputs[name])}
+        found = {name: Result(f"tasks.{task.name}.outputs.{name}", task.outputs[name])}
         if task.is_artifact(name):
             for key, kind in task.types_of(name).items():
-                found[key] = _Result(f"tasks.{task.name}.artifacts.{key}", kind)
+                found[key] = Result(f"tasks.{task.name}.artifacts.{key}", kind)
         if task.is_fanout:  # Outputs have no list type.
-            found = {key: _Result(result.source, "json") for key, result in found.items()}
+            found = {key: Result(result.source, "json") for key, result in found.items()}
         results.update(found)
     return results
 
@@ -295,9 +295,7 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         if subworkflow.is_computed:
             join = replace(join, matrix=task.matrix)
         tasks.append(join)
-    results = {
-        key: _Result(_rewrite_expression(each.source, names.of), each.type) for key, each in spec.results.items()
-    }
+    results = {key: Result(_rewrite_expression(each.source, names.of), each.type) for key, each in spec.results.items()}
     finals += [_renamed(task, names.of) for task in spec.finally_tasks]
     # A copy counts for `tasks.T.succeeded` only if it has all the outputs that are read this way.
     required = {

@@ -30,7 +30,7 @@ from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.scalars import InvalidScalar, check_name
 from ffd.compiler.subworkflows.inlining import Subworkflow
 from ffd.core.expr import ExprError, Scope, compile_expr, references
-from ffd.core.spec import OutputType, Spec, Task, _Result, _RunResult
+from ffd.core.spec import OutputType, Result, RunResult, Spec, Task
 
 _STRING: Final = r""""(?:[^"\\]|\\.)*"?|'(?:[^'\\]|\\.)*'?"""
 _WHOLE_ARTIFACT: Final = re.compile(
@@ -85,7 +85,7 @@ class ResultReader:
             return spec
         scope = Scope.of_spec(spec)
         final_names = {task.name for task in spec.finally_tasks}
-        results: dict[str, _Result] = {}
+        results: dict[str, Result] = {}
         for name, source in self.sources.items():
             try:
                 results.update(self._compile(name, source, scope))
@@ -98,7 +98,7 @@ class ResultReader:
                     self._faults.add(("outputs", name), message, hint="move that task to `tasks`")
         return replace(spec, results=results)
 
-    def _compile(self, name: str, source: str, scope: Scope) -> dict[str, _Result]:
+    def _compile(self, name: str, source: str, scope: Scope) -> dict[str, Result]:
         uri_source = _with_field(source, "uri")
         if uri_source == source:
             return {name: self._typed(source, scope)}
@@ -108,9 +108,9 @@ class ResultReader:
                 results[f"{name}.{field}"] = self._typed(_with_field(source, field), scope)
         return results
 
-    def _typed(self, source: str, scope: Scope) -> _Result:
+    def _typed(self, source: str, scope: Scope) -> Result:
         program = compile_expr(source, scope, limits=self._limits.expressions)
-        return _Result(source, _OUTPUT_TYPES.get(program.type, "json"))
+        return Result(source, _OUTPUT_TYPES.get(program.type, "json"))
 
 
 class RunResultReader:
@@ -129,7 +129,7 @@ class RunResultReader:
         self.sites: list[Site] = []
         self._faults = faults
         self._limits = limits
-        self._results: dict[str, _RunResult] = {}
+        self._results: dict[str, RunResult] = {}
         releasing = [task.name for task in tasks if task.checkpoint is not None and task.checkpoint.keep is not None]
         self._released = {f"tasks.{name}.checkpoints" for name in releasing}
         for position, (name, value) in enumerate(outputs.items()):
@@ -150,9 +150,9 @@ class RunResultReader:
             self._reject(name, f"`checkpoint.keep` releases checkpoints in `{min(released)}`", hint)
         else:
             self.sites += [site._replace(path=("outputs", name)) for site in reader.sites]
-            self._results[name] = _RunResult(reader.sources["result"])
+            self._results[name] = RunResult(reader.sources["result"])
 
-    def compile(self, spec: Spec, used: Mapping[str, Subworkflow]) -> dict[str, _RunResult]:
+    def compile(self, spec: Spec, used: Mapping[str, Subworkflow]) -> dict[str, RunResult]:
         """Type-check the results against `spec`, whose sub-workflows `used` are not inlined yet, and return them."""
         if not self.sites:
             return self._results
@@ -170,11 +170,11 @@ class RunResultReader:
                 self._reject(name, error.message, error.hint)
                 continue
             types = {variable: str(scope.type_of(variable)) for variable in references(source)}
-            self._results[name] = _RunResult(source, types)
+            self._results[name] = RunResult(source, types)
         return self._results
 
     def _reject(self, name: str, reason: str, hint: str = "") -> None:
-        self._results[name] = _RunResult(error=reason)
+        self._results[name] = RunResult(error=reason)
         message = f"the run will lack the result {quote(name)}: {reason}"
         self._faults.add(("outputs", name), message, hint=hint, code="expression", warning=True)
 

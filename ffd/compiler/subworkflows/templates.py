@@ -18,7 +18,7 @@ from typing import Any, Final
 from ffd.compiler.params import Given
 from ffd.compiler.subworkflows.inlining import Child, map_data
 from ffd.core.expr import references, renamed
-from ffd.core.spec import Param, Task, Template, _CopyTemplate
+from ffd.core.spec import CopyTemplate, Param, Task, Template
 
 TEMPLATE_INDEX: Final = "n"
 _ITEM_VARIABLES: Final = ("item", "matrix.")
@@ -94,6 +94,6 @@ def as_template(child: Child, task: Task, given: Given) -> Child:
     needed = {*task.written_needs, *(name.split(".")[1] for name in variables if name.startswith("tasks."))}
     return child._replace(
         later=later,
-        template=_CopyTemplate(task.foreach.parts[1], tuple(declared[name] for name in arguments), arguments),
+        template=CopyTemplate(task.foreach.parts[1], tuple(declared[name] for name in arguments), arguments),
         list_needs=tuple(need.task for need in task.needs if need.task not in needed),
     )

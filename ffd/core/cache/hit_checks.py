@@ -21,11 +21,11 @@ from ffd.compiler.cache_arguments import VERSION_HINT, uncovered_arguments
 from ffd.compiler.script import command_of
 from ffd.core.cache.reads import WRITES_NOTE
 from ffd.core.cache.result_cache import ResultCache
-from ffd.core.events import _Unkeyed
+from ffd.core.events import Unkeyed
 from ffd.core.expr import ExprError, references
 from ffd.core.expr.key_order import key_lists
-from ffd.core.model import Result, _Reads
-from ffd.core.reports import _ChangedReads
+from ffd.core.model import Reads, Result
+from ffd.core.reports import ChangedReads
 from ffd.core.spec import Task, Template
 from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, new_doubt
@@ -37,7 +37,7 @@ NOTED_ARGUMENTS_COUNT: Final = 50
 DIGEST_BYTES: Final = 8
 
 
-def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: _Reads) -> _Unkeyed | None:
+def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: Reads) -> Unkeyed | None:
     """Return the digests of an item's known inputs that its cache key leaves out, or None if it has none."""
     spec = task.vertex.spec
     assert spec.cache is not None
@@ -51,7 +51,7 @@ def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: _Reads)
     files = _submitted_versions(live, spec)
     submit_dir = (live.row.base_dir or live.row.submit_dir) if any(name.startswith("/") for name in reads) else ""
     orders = _key_orders(live, spec, item) if live.dag.spec.is_python else {}
-    return _Unkeyed(arguments, files, reads, submit_dir, orders) if arguments or files or reads or orders else None
+    return Unkeyed(arguments, files, reads, submit_dir, orders) if arguments or files or reads or orders else None
 
 
 def _submitted_versions(live: LiveWorkflow, task: Task) -> dict[str, str]:
@@ -60,7 +60,7 @@ def _submitted_versions(live: LiveWorkflow, task: Task) -> dict[str, str]:
     return task.cache.unkeyed_files if live.row.round == task.cache.unkeyed_round else {}
 
 
-def _changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, reads: _ChangedReads) -> list[str]:
+def _changed_files(before: Unkeyed | None, live: LiveWorkflow, task: Task, reads: ChangedReads) -> list[str]:
     """Return the files outside the key that have changed since a result was cached.
 
     What was recorded when the task ran overrules what its submission saw. A directory is left out if a file in it is
@@ -74,7 +74,7 @@ def _changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, read
     return [name for name in names if name not in parents]
 
 
-def rerun_reason(before: _Unkeyed | None, live: LiveWorkflow, task: Task, item: int, reads: _ChangedReads) -> str:
+def rerun_reason(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: int, reads: ChangedReads) -> str:
     """Return why an item must run although a result has its key, or "". `before` was stored with that result."""
     if task.cache is None or task.cache.rerun_on_change is False:
         return ""
@@ -95,7 +95,7 @@ def rerun_reason(before: _Unkeyed | None, live: LiveWorkflow, task: Task, item: 
     return ""
 
 
-def _reordered_arguments(before: _Unkeyed | None, live: LiveWorkflow, task: Task, item: int) -> str:
+def _reordered_arguments(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: int) -> str:
     """Name the arguments whose dicts have their keys in another order than in a cached result, or return ""."""
     if before is None or not before.key_orders:
         return ""
@@ -127,7 +127,7 @@ def series_of(live: LiveWorkflow, task: LiveTask) -> str:
 
 
 def hit_doubts(
-    results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask, item: int, reads: _ChangedReads
+    results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask, item: int, reads: ChangedReads
 ) -> Doubts:
     """Return the doubts about reusing `result`, which is cached under `key`, for an item."""
     doubts = []
@@ -160,7 +160,7 @@ def hit_doubts(
     return tuple(doubts)
 
 
-def _file_problem(files: list[str], reads: _ChangedReads) -> str:
+def _file_problem(files: list[str], reads: ChangedReads) -> str:
     """Say what is wrong with a hit whose `files` have changed. Return "" if nothing is."""
     problems = []
     if edited := [name for name in files if name not in reads.gone]:

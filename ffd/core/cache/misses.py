@@ -18,9 +18,9 @@ from ffd.core.cache.cache_key import has_personal_secrets, origins_of, render_ta
 from ffd.core.cache.item_identity import identity_values
 from ffd.core.cache.result_cache import ResultCache
 from ffd.core.cache.upstream_files import upstream_checksums
-from ffd.core.events import _KeyParts
+from ffd.core.events import KeyParts
 from ffd.core.expr import ExprError
-from ffd.core.model import _CacheMiss
+from ffd.core.model import CacheMiss
 from ffd.core.packed_env import entry_kind
 from ffd.core.roles import role_tasks
 from ffd.core.spec import WHOLE_SNAPSHOT, Task
@@ -74,7 +74,7 @@ Part = tuple[str, str, Any]  # (kind, name, value)
 
 def key_parts(
     live: LiveWorkflow, task: LiveTask, item: int, shared_files: dict[str, str], reads_params: bool
-) -> _KeyParts | None:
+) -> KeyParts | None:
     """Return the parts of an item's cache key, or None if the item is beyond the limit or cannot be evaluated.
 
     `shared_files` is as for `render_task`. `reads_params` says whether the program reads its params through the SDK.
@@ -94,12 +94,12 @@ def key_parts(
     if "code" in digests:
         # The blob collector keeps each blob whose digest is in a row. A snapshot must still go with its runs.
         snapshot = live.row.code.upper()
-    return _KeyParts(slot_of(live, task, item), digests, snapshot)
+    return KeyParts(slot_of(live, task, item), digests, snapshot)
 
 
 def explain_miss(
     results: ResultCache, live: LiveWorkflow, task: LiveTask, item: int, shared_files: dict[str, str]
-) -> _CacheMiss | None:
+) -> CacheMiss | None:
     """Say how an item whose key is not in the cache differs from its latest result. Return None if it has none."""
     if item >= NOTED_ITEMS_COUNT or not task_fingerprint(live, task).digest:
         return None
@@ -120,7 +120,7 @@ def explain_miss(
     if before.snapshot and now.snapshot and before.digests["code"] != now.digests["code"]:
         snapshots = (before.snapshot, now.snapshot)
     subject = some(changed, SHOWN_PARTS_COUNT) or "an upstream output or another part of its key"
-    return _CacheMiss(item, f"{subject} changed since {origin.handle}", snapshots)
+    return CacheMiss(item, f"{subject} changed since {origin.handle}", snapshots)
 
 
 def _is_name_of_changed_file(argument: str, before: Digests, now: Digests) -> bool:

@@ -1,6 +1,6 @@
 """Decide which of a cached task's reads are recorded, and which of them are stored with its result.
 
-    Launch.recording ─► ReplicaExited.reads ─► _Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
+    Launch.recording ─► ReplicaExited.reads ─► Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
 
 The runtime records them (`ffd.host.read_recorder`). The daemon adds the paths that the command names, as
 `ReplicaExited.named_reads`, and compares them all before each cache hit.
@@ -12,8 +12,8 @@ from typing import Final
 
 from ffd._portable.command_words import join_path, parse_command
 from ffd.compiler.script import written_paths
-from ffd.core.effects import Launch, _Recording
-from ffd.core.model import _Reads
+from ffd.core.effects import Launch, Recording
+from ffd.core.model import Reads
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
 from ffd.core.workflow.dag import Dag
@@ -26,13 +26,13 @@ CACHE_SHARE: Final = 8  # The reads of one fan-out fill at most this fraction of
 COMPLETE_ITEMS_COUNT: Final = 3  # The first items are exempt, and so cover the files that all items read.
 
 
-def recording_of(dag: Dag, task: Task, launch: Launch) -> _Recording | None:
+def recording_of(dag: Dag, task: Task, launch: Launch) -> Recording | None:
     """Return what the runtime must know to record an attempt's reads, or None if the task has no use for them."""
     cache = task.cache
     if cache is None or task.resolves_python:
         return None
     artifacts = [each.path for each in launch.inputs if not each.is_literal or each.task in task.written_needs]
-    return _Recording(
+    return Recording(
         keyed=(*cache.files, *artifacts),
         written=tuple([word.path for word in parse_command(task.script) if word.role == "redirection"]),
         includes_snapshot=cache._replaces_snapshot,
@@ -83,7 +83,7 @@ def reads_limit_bytes(cache_bytes: int, item: int, items_count: int) -> int:
     return min(RESULT_BYTES, cache_bytes // CACHE_SHARE // sharing_count)
 
 
-def added_reads(known: _Reads, reported: _Reads, limit_bytes: int, prefers_data: bool) -> _Reads:
+def added_reads(known: Reads, reported: Reads, limit_bytes: int, prefers_data: bool) -> Reads:
     """Return the `reported` reads that are new, and fit in `limit_bytes` together with the `known` ones.
 
     With `prefers_data`, the data that was read last comes first, because that is where the items of a fan-out differ.
@@ -93,7 +93,7 @@ def added_reads(known: _Reads, reported: _Reads, limit_bytes: int, prefers_data:
         names.reverse()
         names.sort(key=lambda name: name.endswith(".py"))
     size_bytes = sum([len(name) + len(version) for name, version in known.items()])
-    added: _Reads = {}
+    added: Reads = {}
     for name in names:
         more_bytes = len(name) + len(reported[name])
         if size_bytes + more_bytes <= limit_bytes:

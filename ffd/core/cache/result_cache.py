@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.events import _KeyParts, _Unkeyed
+from ffd.core.events import KeyParts, Unkeyed
 from ffd.core.limits import Limits
 from ffd.core.model import Origin, Result
 from ffd.core.quota.teams import TeamUsage
@@ -36,8 +36,8 @@ class _StoredRow(msgspec.Struct, array_like=True, gc=False):
     project: str = ""
     expires_at_ms: int = 0
     series: str = ""
-    unkeyed: _Unkeyed | None = None
-    parts: _KeyParts | None = None
+    unkeyed: Unkeyed | None = None
+    parts: KeyParts | None = None
 
 
 decode_row = msgspec.msgpack.Decoder(_StoredRow).decode
@@ -75,7 +75,7 @@ class ResultCache:
         self._team_keys: dict[str, OrderedDict[str, int]] = {}  # team -> key -> sequence number
         self._team_bytes = TeamUsage()
         self._newest: dict[str, str] = {}  # series -> the key of its newest result
-        self._latest: dict[str, str] = {}  # `_KeyParts.slot` -> the key of its latest result
+        self._latest: dict[str, str] = {}  # `KeyParts.slot` -> the key of its latest result
         self._next_number = 1
         self.size_bytes = 0
 
@@ -93,7 +93,7 @@ class ResultCache:
         row = self._rows.get(key)
         return None if row is None else (decode_result(decode_row(row).result), len(row))
 
-    def unkeyed_inputs(self, key: str) -> _Unkeyed | None:
+    def unkeyed_inputs(self, key: str) -> Unkeyed | None:
         """Return the inputs of a cached result that its key leaves out, or None if it has none or is gone."""
         row = self._rows.get(key)
         return None if row is None else decode_row(row).unkeyed
@@ -106,7 +106,7 @@ class ResultCache:
         """Return the key of an item's latest result, or ""."""
         return self._latest.get(slot, "")
 
-    def latest_in(self, slot: str) -> tuple[Origin, _KeyParts] | None:
+    def latest_in(self, slot: str) -> tuple[Origin, KeyParts] | None:
         """Return the origin and the key's parts of an item's latest result (see `misses`), or None."""
         key = self._latest.get(slot)
         if key is None:
@@ -148,8 +148,8 @@ class ResultCache:
         project: str = "",
         expires_at_ms: int = 0,
         series: str = "",
-        unkeyed: _Unkeyed | None = None,
-        parts: _KeyParts | None = None,
+        unkeyed: Unkeyed | None = None,
+        parts: KeyParts | None = None,
     ) -> bytes:
         """Store a result, replacing any result with the same key, and return its encoded row."""
         inputs: Any = unkeyed

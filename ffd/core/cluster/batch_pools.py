@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.model import Node, _BatchPool
+from ffd.core.model import BatchPool, Node
 from ffd.core.role_request import RoleRequest, groups_of, task_request
-from ffd.core.spec import _SBATCH_RESOURCES, WHOLE_MILLIS, Gang, Resources, Task
+from ffd.core.spec import SBATCH_RESOURCES, WHOLE_MILLIS, Gang, Resources, Task
 from ffd.core.text import counted, duration_text, some
 
 MIN_OVERHEAD_MS: Final = 20_000
@@ -35,14 +35,14 @@ USUAL_TIME_MS: Final = 86_400_000  # requested where there is no time limit, unl
 POOL_LABEL: Final = "slurm-pool"
 LOGIN_POOL: Final = "login node"  # runs only the tasks that build Python environments; no other pool has such a name
 # The pool of `sbatch` tasks. Its one node stands for Slurm's queue, and the runtime adds it on demand.
-_SBATCH_NODE: Final = Node("sbatch", labels=dict(_SBATCH_RESOURCES.node_labels), taints=_SBATCH_RESOURCES.tolerate)
-SBATCH_POOL: Final = _BatchPool("sbatch tasks", _SBATCH_NODE, 1, UNLIMITED_MS)
+_SBATCH_NODE: Final = Node("sbatch", labels=dict(SBATCH_RESOURCES.node_labels), taints=SBATCH_RESOURCES.tolerate)
+SBATCH_POOL: Final = BatchPool("sbatch tasks", _SBATCH_NODE, 1, UNLIMITED_MS)
 
 
 class BatchFit(NamedTuple):
     """A pool for a task. The topology of `gang` is either `any` or `same-node`."""
 
-    pool: _BatchPool
+    pool: BatchPool
     gang: Gang
 
 
@@ -98,7 +98,7 @@ def is_divisible(request: Resources, gang: Gang) -> bool:
     return type(request) is not RoleRequest and gang.topology != SAME_NODE
 
 
-def max_gpus_count(pool: _BatchPool, request: Resources, gang: Gang) -> int:
+def max_gpus_count(pool: BatchPool, request: Resources, gang: Gang) -> int:
     """Return the most GPUs that a job for this gang alone has on one node."""
     if type(request) is RoleRequest:
         shares = [sum(map(gpu_share, placed), Fraction(0)) for placed in pack(pool.node, request, gang)]
@@ -130,7 +130,7 @@ def batch_fit(
     return max(fits, key=lambda fit: fit.pool.max_time_ms) if fits else None
 
 
-def needed_ms(capacity: ClusterCapacity, pool: _BatchPool, task: Task, duration_ms: int, is_tied: bool) -> int:
+def needed_ms(capacity: ClusterCapacity, pool: BatchPool, task: Task, duration_ms: int, is_tied: bool) -> int:
     """Return the time that nodes must have left for the task to start on them.
 
     `duration_ms` is its estimate, or 0. A task that `is_tied` to certain nodes does not wait for a fresh allocation.
@@ -170,7 +170,7 @@ def no_pool_reason(capacity: ClusterCapacity, task: Task) -> str:
     return f"it has no `checkpoint` and its timeout.run is {duration_text(task.timeouts.run_ms)}, but {limit}"
 
 
-def _compute_pools(capacity: ClusterCapacity) -> list[_BatchPool]:
+def _compute_pools(capacity: ClusterCapacity) -> list[BatchPool]:
     return [pool for pool in capacity.batch_pools if pool.name != LOGIN_POOL]
 
 
@@ -180,7 +180,7 @@ def _checkpointed_ms(capacity: ClusterCapacity, task: Task) -> int:
     return min(task.checkpoint.grace_ms, capacity.policy.max_grace_ms) + slice_ms
 
 
-def _is_long_enough(capacity: ClusterCapacity, pool: _BatchPool, task: Task) -> bool:
+def _is_long_enough(capacity: ClusterCapacity, pool: BatchPool, task: Task) -> bool:
     if task.checkpoint:
         return _checkpointed_ms(capacity, task) <= usable_ms(pool.max_time_ms)
     return task.timeouts.run_ms <= pool.max_time_ms
@@ -208,7 +208,7 @@ def _large_enough(capacity: ClusterCapacity, request: Resources, gang: Gang) -> 
     return found
 
 
-def _simplified(capacity: ClusterCapacity, pool: _BatchPool, gang: Gang, size: int) -> Gang:
+def _simplified(capacity: ClusterCapacity, pool: BatchPool, gang: Gang, size: int) -> Gang:
     """Reduce the gang's topology to `any` or `same-node`. A pool spans only the levels that its labels name."""
     level = capacity.policy.levels.get(gang.topology, gang.topology)
     may_spread = not gang.topology_required or gang.topology in ("any", "compact") or level in pool.node.labels
@@ -221,7 +221,7 @@ def _lacks_memory_first(node: Node, request: Resources) -> bool:
     return mismatch_reason(larger, request) != mismatch_reason(node, request)
 
 
-def _size_problem(capacity: ClusterCapacity, pool: _BatchPool, request: Resources, gang: Gang) -> str:
+def _size_problem(capacity: ClusterCapacity, pool: BatchPool, request: Resources, gang: Gang) -> str:
     simple = _simplified(capacity, pool, gang, gang.min_replicas or gang.replicas)
     for part, _ in groups_of(request, simple.replicas):
         if reason := mismatch_reason(pool.node, part):

@@ -21,7 +21,7 @@ from typing import Any, Self
 from ffd.core.cluster.node_capacity import NodeCapacity, could_host, mismatch_reason, without_others
 from ffd.core.cluster.request_mix import Mix
 from ffd.core.cluster.topology import Topology, domain_of
-from ffd.core.model import Node, NodePool, Place, RuntimeQuota, _BatchPool
+from ffd.core.model import BatchPool, Node, NodePool, Place, RuntimeQuota
 from ffd.core.policy import Policy
 from ffd.core.role_request import RoleRequest, split
 from ffd.core.spec import Resources
@@ -100,7 +100,7 @@ class ClusterCapacity:
         self.mix = Mix()
         self.pools: tuple[NodePool, ...] = ()  # the node pools that an autoscaler can grow
         self.spare_nodes: tuple[Node, ...] = ()  # nodes outside the pools that the runtime adds on demand
-        self.batch_pools: tuple[_BatchPool, ...] = ()  # where the nodes come from, if a batch system lends them
+        self.batch_pools: tuple[BatchPool, ...] = ()  # where the nodes come from, if a batch system lends them
         self.batch_note = ""
         self.runtime_quotas: tuple[RuntimeQuota, ...] = ()
         self.feasibility_cache: dict[Hashable, str] = {}

@@ -37,7 +37,7 @@ def _clear_warning(context: StepContext, attempt: AttemptId, item: Item, kind: s
         context.emit(ev.AttentionCleared(attempt, kind))
 
 
-def attention_checked(context: StepContext, report: reports._AttentionChecked) -> None:
+def attention_checked(context: StepContext, report: reports.AttentionChecked) -> None:
     """Apply the result of the daemon's check of an attempt for one kind of problem.
 
     `report.attention` is the warning to add, or None if the problem is gone. A NaN can also pause the item.
@@ -85,7 +85,7 @@ def _pause(context: StepContext, live: LiveWorkflow, attempt: AttemptId, attenti
     context.emit(ev.AttemptStopping(attempt, cause, context._program_grace_ms(task)))
 
 
-def step_seen(context: StepContext, report: reports._StepSeen) -> None:
+def step_seen(context: StepContext, report: reports.StepSeen) -> None:
     """Record an attempt's first training step, clear its `no_step` warning, and check for repeated steps."""
     current = context.state.current(report.attempt)
     if current is None:
@@ -101,7 +101,7 @@ def step_seen(context: StepContext, report: reports._StepSeen) -> None:
     _check_repeated_steps(context, report.attempt, item, first)
 
 
-def _updated_first_step(recorded: FirstStep | None, report: reports._StepSeen, running_for_ms: int) -> FirstStep:
+def _updated_first_step(recorded: FirstStep | None, report: reports.StepSeen, running_for_ms: int) -> FirstStep:
     """Return the new value of `item.first_step` after `report`.
 
     `recorded` is the old value, which may be from an earlier attempt. `running_for_ms` is how long the reporting

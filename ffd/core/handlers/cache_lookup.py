@@ -23,14 +23,14 @@ from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_finge
 from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, unkeyed_inputs
 from ffd.core.cache.misses import explain_miss, key_parts, may_record
 from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT, added_reads, reads_limit_bytes
-from ffd.core.effects import CheckArtifacts, _ReadsCheck
+from ffd.core.effects import CheckArtifacts, ReadsCheck
 from ffd.core.handlers.doubts import raise_for_cached, raise_for_item
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import Attempt, AttemptId, Item, Origin, Result, _CacheMiss, _Reads
+from ffd.core.model import Attempt, AttemptId, CacheMiss, Item, Origin, Reads, Result
 from ffd.core.packed_env import artifact_destination, declared_variables
 from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.quota.teams import team_of
-from ffd.core.reports import ArtifactsChecked, ReplicaExited, _ChangedReads
+from ffd.core.reports import ArtifactsChecked, ChangedReads, ReplicaExited
 from ffd.core.spec import SCHEME, STORED_SCHEME, Task
 from ffd.core.workflow.doubts import of_result
 from ffd.core.workflow.files.artifact_changes import is_reusable
@@ -42,7 +42,7 @@ from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 
 BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
 WAITING_MISS: Final = "miss"  # in `LiveWorkflow.artifact_checks`, an item that waits for the check of the others
-NO_CHANGES: Final = _ChangedReads()
+NO_CHANGES: Final = ChangedReads()
 OUTPUT_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "string": (str,),
     "uri": (str,),
@@ -69,7 +69,7 @@ def look_up(context: StepContext, live: LiveWorkflow, left: DeferredWork) -> Non
     task = live.tasks[name]
     misses = []
     hits_to_verify = []
-    reads: dict[int, _Reads] = {}
+    reads: dict[int, Reads] = {}
     submit_dir = live.row.base_dir or live.row.submit_dir
     other_dirs: dict[int, str] = {}
     for position, number in enumerate(numbers):
@@ -107,7 +107,7 @@ def look_up(context: StepContext, live: LiveWorkflow, left: DeferredWork) -> Non
         context.state.enter_queue(live, name, misses)
     if hits_to_verify:
         row = live.row
-        check = _ReadsCheck(reads, row.project, row.code, submit_dir, other_dirs) if reads else None
+        check = ReadsCheck(reads, row.project, row.code, submit_dir, other_dirs) if reads else None
         context.effect(CheckArtifacts(row.id, row.round, name, tuple(hits_to_verify), check))
 
 
@@ -148,7 +148,7 @@ def _reuse(
     number: int,
     key: str,
     result: Result,
-    reads: _ChangedReads,
+    reads: ChangedReads,
 ) -> bool:
     """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run."""
     if reason := rerun_reason(context.state.result_cache.unkeyed_inputs(key), live, task.vertex.spec, number, reads):
@@ -211,7 +211,7 @@ def _record_rejection(
 ) -> None:
     """Record for `ffd run` and `ffd why` that an item has the key of `result`, but cannot use it."""
     if may_record(task, number):
-        miss = _CacheMiss(number, f"the result of {result.origin.ref} {problem}")
+        miss = CacheMiss(number, f"the result of {result.origin.ref} {problem}")
         context.emit(ev.CacheMissed(live.row.id, task.vertex.spec.name, miss))
 
 

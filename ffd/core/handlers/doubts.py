@@ -8,13 +8,13 @@ from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.causes.doubt_kinds import KINDS
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import AttemptId, Result, _Doubt
+from ffd.core.model import AttemptId, Doubt, Result
 from ffd.core.text import NEEDS_ATTENTION
 from ffd.core.workflow.doubts import MAX_TEXT_CHARS, Doubts, find_like, is_accepted, new_doubt, with_doubt
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def raise_doubt(context: StepContext, live: LiveWorkflow, doubt: _Doubt) -> None:
+def raise_doubt(context: StepContext, live: LiveWorkflow, doubt: Doubt) -> None:
     """Add a doubt to a run, unless it has or accepts it. Only the first of a kind for a task is announced."""
     if doubt.kind not in KINDS:  # A task's program can write any line to its output file.
         return
@@ -37,7 +37,7 @@ def raise_doubt(context: StepContext, live: LiveWorkflow, doubt: _Doubt) -> None
 def raise_for_item(context: StepContext, live: LiveWorkflow, attempt: AttemptId, doubts: Doubts) -> None:
     """Raise `doubts` about the item of `attempt`, whichever task and items they name."""
     for doubt in doubts:
-        raise_doubt(context, live, _Doubt(doubt.kind, doubt.text, attempt.task, (attempt.item,)))
+        raise_doubt(context, live, Doubt(doubt.kind, doubt.text, attempt.task, (attempt.item,)))
 
 
 def raise_for_submission(context: StepContext, live: LiveWorkflow, doubts: Doubts) -> None:
@@ -55,7 +55,7 @@ def raise_for_cached(context: StepContext, live: LiveWorkflow, attempt: AttemptI
     raise_for_item(context, live, attempt, doubts)
 
 
-def doubt_found(context: StepContext, report: reports._DoubtFound) -> None:
+def doubt_found(context: StepContext, report: reports.DoubtFound) -> None:
     """Raise a doubt about an item, unless its run has ended or a later attempt has replaced the reported one."""
     found = context.state.find(report.attempt)
     if found is None:
@@ -65,7 +65,7 @@ def doubt_found(context: StepContext, report: reports._DoubtFound) -> None:
         raise_for_item(context, live, report.attempt, (report.doubt,))
 
 
-def warning_found(context: StepContext, report: reports._WarningFound) -> None:
+def warning_found(context: StepContext, report: reports.WarningFound) -> None:
     """Add a warning to a live attempt, unless it has one of that name. Unlike a doubt, it stays with the item."""
     current = context.state.current(report.attempt)
     if current is None:

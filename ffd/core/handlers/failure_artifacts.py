@@ -34,7 +34,7 @@ _MAX_SIZE_BYTES: Final = (1 << 63) - 1
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
-def program_failed(context: StepContext, report: reports._ProgramFailed) -> None:
+def program_failed(context: StepContext, report: reports.ProgramFailed) -> None:
     """Stop an attempt because one replica's program has failed, although the replica is still storing artifacts."""
     context.answer(None)  # The sender waits for an acknowledgement, even if the report is out of date.
     current = context.state.current(report.attempt)
@@ -99,7 +99,7 @@ def _shell_status(cause: Cause) -> int:
     return 128 + cause.signal if cause.signal else cause.exit_code
 
 
-def artifacts_stored(context: StepContext, report: reports._FailureArtifactsStored) -> None:
+def artifacts_stored(context: StepContext, report: reports.FailureArtifactsStored) -> None:
     """Acknowledge a replica's report of its uploads, and record them."""
     context.answer(None)
     record_artifacts(context, report.attempt, report.rank, report.values)

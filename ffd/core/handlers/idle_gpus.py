@@ -13,7 +13,7 @@ from ffd.core.model import Cause
 from ffd.core.text import duration_text
 
 
-def gpus_idle(context: StepContext, report: reports._GpusIdle) -> None:
+def gpus_idle(context: StepContext, report: reports.GpusIdle) -> None:
     """Stop a running attempt whose GPUs have been idle for `report.idle_ms`, and record when it last did work."""
     current = context.state.current(report.attempt)
     if current is None:

@@ -13,7 +13,7 @@ from ffd.core.model import Attempt
 from ffd.core.text import NO_NVLINK
 
 
-def nvlink_unavailable(context: StepContext, report: reports._NvlinkUnavailable) -> None:
+def nvlink_unavailable(context: StepContext, report: reports.NvlinkUnavailable) -> None:
     """Add the warning to the attempt once, through an `OutputsSet` event that has no outputs."""
     current = context.state.current(report.attempt)
     if current is None:

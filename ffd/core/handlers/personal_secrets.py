@@ -7,7 +7,7 @@ from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext
 
 
-def personal_secrets_found(context: StepContext, report: reports._PersonalSecretsFound) -> None:
+def personal_secrets_found(context: StepContext, report: reports.PersonalSecretsFound) -> None:
     """Add the secrets to the run's `personal_secrets`, unless another user has chosen what it runs."""
     live = context.state.workflows.get(report.workflow)
     if live is not None and not live.row.withholds_personal_secrets:

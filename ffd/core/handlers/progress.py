@@ -22,7 +22,7 @@ from ffd.core.workflow.progress import nodes_proven_at_ms, progress_after
 from ffd.core.workflow.retries.retry_rules import PROGRESS_MS
 
 
-def checkpoint_found(context: StepContext, report: reports._CheckpointFound) -> None:
+def checkpoint_found(context: StepContext, report: reports.CheckpointFound) -> None:
     """Record progress when the task wrapper finds a new checkpoint file.
 
     Ignore the file if the program reports its checkpoints through the SDK, or if the attempt is not running.

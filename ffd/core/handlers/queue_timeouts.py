@@ -24,7 +24,7 @@ from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Timer
 from ffd.core.queue.groups import Shape, item_key
-from ffd.core.reports import NodePoolsReported, QuotaAwaited, _BatchPoolsReported
+from ffd.core.reports import BatchPoolsReported, NodePoolsReported, QuotaAwaited
 from ffd.core.scheduler.fit.feasibility import unschedulable_reason
 from ffd.core.scheduler.guests import has_stopping_guests
 from ffd.core.scheduler.pending_item import subject_of
@@ -215,7 +215,7 @@ def node_pools_reported(context: StepContext, report: NodePoolsReported) -> None
         _recheck_with_new_pools(context, report)
 
 
-def batch_pools_reported(context: StepContext, report: _BatchPoolsReported) -> None:
+def batch_pools_reported(context: StepContext, report: BatchPoolsReported) -> None:
     """Record the node pools of a batch system such as Slurm. If they changed, recheck which tasks can ever fit."""
     capacity = context.state.capacity
     capacity.batch_note = report.note  # the state of the runtime's requests for nodes, for `ffd why`
@@ -227,7 +227,7 @@ def batch_pools_reported(context: StepContext, report: _BatchPoolsReported) -> N
         _recheck_with_new_pools(context, report)
 
 
-def _recheck_with_new_pools(context: StepContext, report: NodePoolsReported | _BatchPoolsReported) -> None:
+def _recheck_with_new_pools(context: StepContext, report: NodePoolsReported | BatchPoolsReported) -> None:
     """Drop the cached results that assumed the old node pools, and recheck which tasks can ever be scheduled."""
     capacity = context.state.capacity
     capacity.feasibility_cache = {}

@@ -56,10 +56,10 @@ from ffd.core.model import (
     AttemptId,
     Cause,
     CauseKind,
+    ChangedInputs,
     Item,
     Outcome,
     Place,
-    _ChangedInputs,
 )
 from ffd.core.roles import role_task
 from ffd.core.spec import Task
@@ -105,7 +105,7 @@ def replica_started(context: StepContext, report: reports.ReplicaStarted) -> Non
         context.emit(ev.FirstReplicaStarted(report.attempt))
 
 
-def job_submitted(context: StepContext, report: reports._JobSubmitted) -> None:
+def job_submitted(context: StepContext, report: reports.JobSubmitted) -> None:
     """Record the ID of an attempt's batch job, unless it is known or the attempt has ended."""
     current = context.state.current(report.attempt)
     if current is not None and current[2].job_id != report.job_id:
@@ -540,7 +540,7 @@ def _end_attempt(
         early_error.respond()
 
 
-def _changed_inputs(report: reports.ReplicaExited | reports.LaunchFailed) -> _ChangedInputs | None:
+def _changed_inputs(report: reports.ReplicaExited | reports.LaunchFailed) -> ChangedInputs | None:
     if isinstance(report, reports.ReplicaExited):
         return report.changed_inputs
     return None

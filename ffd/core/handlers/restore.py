@@ -19,7 +19,7 @@ from ffd.core import events as ev
 from ffd.core.handlers.run_times import late_exit_ms
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause
-from ffd.core.reports import _CommitsLost
+from ffd.core.reports import CommitsLost
 from ffd.core.workflow.live import LiveWorkflow
 
 BLOCK_COUNT = 1_000  # run numbers and attempt numbers continue after a multiple of this value
@@ -28,7 +28,7 @@ MIN_WORKFLOW = 1_000_000_001
 RESTORED = Cause("preempted", "the database was restored from a backup", reason="restore")  # uses no retry
 
 
-def commits_lost(context: StepContext, report: _CommitsLost) -> None:
+def commits_lost(context: StepContext, report: CommitsLost) -> None:
     """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
     state = context.state
     if report.store_id and state.store_identity is None:
@@ -40,7 +40,7 @@ def commits_lost(context: StepContext, report: _CommitsLost) -> None:
     _rerun_uncertain_attempts(context, active, known_to_runtime=set(report.held))
 
 
-def _skip_used_numbers(context: StepContext, report: _CommitsLost, active_attempt_numbers: list[int]) -> None:
+def _skip_used_numbers(context: StepContext, report: CommitsLost, active_attempt_numbers: list[int]) -> None:
     """Move the counters for workflow IDs, run numbers and attempt numbers past all values that may have been used.
 
     For each counter, take the highest value known inside the database (`state`) or outside it (`report`), and add a

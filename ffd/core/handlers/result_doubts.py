@@ -11,7 +11,7 @@ from ffd.core.causes.program_error import KILLED
 from ffd.core.handlers.doubts import raise_doubt
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.reports import ReplicaExited
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, Task
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL, Task
 from ffd.core.text import some
 from ffd.core.trials.copy_outputs import trial_values
 from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, Doubts, new_doubt
@@ -69,7 +69,7 @@ def _exits_with(spec: Task, main_file: str) -> bool:
 def ranked_output(live: LiveWorkflow) -> tuple[str, str]:
     """Return the task and the output by which a run ranks its trials, or two empty strings."""
     labels = live.row.labels
-    task, _, output = labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, "")).partition(".")
+    task, _, output = labels.get(MINIMIZE_LABEL, labels.get(MAXIMIZE_LABEL, "")).partition(".")
     return task, output
 
 

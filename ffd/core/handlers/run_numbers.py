@@ -15,7 +15,7 @@ from itertools import islice
 from ffd.core.commands import Submit
 from ffd.core.events import NamesUnloaded, RunNumbersFound
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.reports import _NamesFound, _TooManyNames
+from ffd.core.reports import NamesFound, TooManyNames
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 
@@ -32,7 +32,7 @@ def next_number(state: State, command: Submit) -> int | Refusal:
     return max(last + 1, state.first_number)  # A restore raises `first_number` above the lost runs.
 
 
-def names_found(context: StepContext, report: _NamesFound) -> None:
+def names_found(context: StepContext, report: NamesFound) -> None:
     """Raise the last run numbers in memory to the numbers in the report, which are keyed by `project/name`.
 
     The daemon sends this report when it finds workflows in the archive, so that their numbers are not used again.
@@ -48,7 +48,7 @@ def names_found(context: StepContext, report: _NamesFound) -> None:
     context.answer(None)
 
 
-def unload_names(context: StepContext, report: _TooManyNames) -> None:
+def unload_names(context: StepContext, report: TooManyNames) -> None:
     """Remove up to `report.count` of the least recently used workflow names from memory.
 
     Among these names, each project keeps the name with the highest run number. The core therefore still knows every

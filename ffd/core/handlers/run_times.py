@@ -22,7 +22,7 @@ from ffd.core.model import Attempt
 TOLERANCE_MS: Final = 2_000  # Kubernetes and Slurm give whole seconds, and any report takes a moment.
 
 
-def term_began(context: StepContext, report: reports._TermBegan) -> None:
+def term_began(context: StepContext, report: reports.TermBegan) -> None:
     """Note until when each active attempt is known to have run. It stays unconfirmed until a replica is found alive."""
     for attempt_id, attempt, live in context.state.active_attempts():
         item = live.tasks[attempt_id.task].items[attempt_id.item]
@@ -57,7 +57,7 @@ def late_exit_ms(context: StepContext, exited_at_ms: int) -> int:
     return exited_at_ms if exited_at_ms < context.now_ms - TOLERANCE_MS else 0
 
 
-def clock_stepped(context: StepContext, report: reports._ClockStepped) -> None:
+def clock_stepped(context: StepContext, report: reports.ClockStepped) -> None:
     """Move the timestamps of all unfinished workflows by the clock's step."""
     state = context.state
     context.answer(None)

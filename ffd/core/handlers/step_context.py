@@ -10,7 +10,7 @@ from ffd.core.commands import Answer
 from ffd.core.effects import AnyEffect, Launch
 from ffd.core.events import AnyEvent
 from ffd.core.expr import Meter
-from ffd.core.model import AttemptId, _Reads
+from ffd.core.model import AttemptId, Reads
 from ffd.core.spec import Task
 from ffd.core.state.apply import State, TimestampMs
 from ffd.core.workflow.live import LiveWorkflow
@@ -50,7 +50,7 @@ class StepContext:
         # Working data, which is dropped after the step.
         self.done_count = 0  # number of events whose handlers have run
         self.orders: dict[AttemptId, Launch] = {}  # launch requests that are built but not yet emitted as effects
-        self.exit_reads: dict[AttemptId, _Reads] = {}  # what the cached attempts with an exit in this step have read
+        self.exit_reads: dict[AttemptId, Reads] = {}  # what the cached attempts with an exit in this step have read
         self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task
         # (preemptor's workflow, victim's workflow, victim), for `preemption_notices`
         self.preemptions: list[tuple[LiveWorkflow, LiveWorkflow, AttemptId]] = []

@@ -28,7 +28,7 @@ from ffd.core.quota.tenant_rules import max_priority, nearest, user_tenant
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.role_request import gang_request
 from ffd.core.scheduler.fit.feasibility import infeasible_reason, missing_gpus_reason, refuse_roles
-from ffd.core.spec import _SBATCH_RESOURCES, WHOLE_MILLIS, Resources, Spec, Task
+from ffd.core.spec import SBATCH_RESOURCES, WHOLE_MILLIS, Resources, Spec, Task
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.dag import Dag
@@ -218,7 +218,7 @@ def _budget_warnings(tenant: Tenant, tasks: Collection[Task]) -> tuple[str, ...]
     warnings = []
     if any(gang_request(task.resources, task.gang).has_gpus or task.request_fields for task in tasks):
         warnings.append(spent.warning())
-    if any(task.resources == _SBATCH_RESOURCES for task in tasks):
+    if any(task.resources == SBATCH_RESOURCES for task in tasks):
         warnings.append(f"{spent.text()}, but `sbatch` tasks still run, because only Slurm can limit their GPUs")
     return tuple(warnings)
 

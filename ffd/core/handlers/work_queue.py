@@ -19,7 +19,7 @@ from ffd.core.handlers.result_doubts import ranked_output
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Cause, Item, Outcome
 from ffd.core.packed_env import artifact_locations
-from ffd.core.reports import _ValueRequested
+from ffd.core.reports import ValueRequested
 from ffd.core.row_parts.item_progress import Worker
 from ffd.core.state.gpu_numbers import held_numbers
 from ffd.core.text import some
@@ -31,7 +31,7 @@ from ffd.core.workflow.work_queue.owners import NO_VALUE
 from ffd.errors import Refusal
 
 
-def value_requested(context: StepContext, report: _ValueRequested) -> None:
+def value_requested(context: StepContext, report: ValueRequested) -> None:
     """Record that a worker's value is done or has failed, and give the worker its next one."""
     current = context.state.current(report.attempt)
     if current is None:
@@ -95,7 +95,7 @@ def _reason_to_give_up(context: StepContext, item: Item) -> str:
     return reason_to_give_up(item.worker, gpus_text(numbers) if numbers else "GPU")
 
 
-def _name_next(context: StepContext, task: LiveTask, report: _ValueRequested) -> None:
+def _name_next(context: StepContext, task: LiveTask, report: ValueRequested) -> None:
     """Name the value that a worker has just taken, if its request has the label. This saves a second commit."""
     worker = task.items[report.attempt.item].worker
     assert worker is not None
@@ -123,7 +123,7 @@ def _trials_refusal(live: LiveWorkflow, task: LiveTask) -> Refusal | None:
     )
 
 
-def _refusal(task: LiveTask, worker: Worker, report: _ValueRequested) -> Refusal | None:
+def _refusal(task: LiveTask, worker: Worker, report: ValueRequested) -> Refusal | None:
     if task.vertex.producer:
         message = "the items of this task read different checkpoints, so they cannot share a work queue"
         return Refusal(message, code="conflict", hint="use a plain loop")

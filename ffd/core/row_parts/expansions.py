@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 
 
-class _ComputedCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ComputedCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The inputs of one instance (copy) of a sub-workflow whose `foreach` list was computed at run time."""
 
     variables: dict[str, Any]  # `item` and `matrix.<key>`
-    arguments: dict[str, Any]  # the value of each of `_CopyTemplate.params`
+    arguments: dict[str, Any]  # the value of each of `CopyTemplate.params`
     label: str  # this field and the next are as in `SubworkflowCopy`
     generation: int
 
 
-_Expansions = dict[str, tuple[_ComputedCopy, ...]]  # by join task
+Expansions = dict[str, tuple[ComputedCopy, ...]]  # by join task

@@ -28,7 +28,7 @@ from ffd.core.cluster.capacity import ClusterCapacity, NodeCapacity
 from ffd.core.cluster.node_pools import PoolFit, members, part_of, pool_fits, room
 from ffd.core.cluster.streaks import user_of
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.effects import Waiting, _BatchWaiting
+from ffd.core.effects import BatchWaiting, Waiting
 from ffd.core.model import RuntimeQuota
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
 from ffd.core.quota.admission import check_gang, check_quota
@@ -129,11 +129,11 @@ def demand(state: State) -> tuple[Waiting, ...]:
     return tuple(waiting)
 
 
-def _batch_demand(state: State, group: Group) -> list[_BatchWaiting]:
+def _batch_demand(state: State, group: Group) -> list[BatchWaiting]:
     """Describe a group's gangs that have quota, once for each pool of the batch system that they need."""
     shape = group.lane.kind.shape
     entries = group.entries[: _allowed_count(state, group.tenant, shape, len(group.entries))]
-    by_kind: dict[tuple[str, bool], _BatchWaiting] = {}
+    by_kind: dict[tuple[str, bool], BatchWaiting] = {}
     for (workflow, index), count in Counter([(entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) for entry in entries]).items():
         live = state.workflows[workflow]
         task = replace(live.dag.tasks[live.dag.names[index]], resources=shape.task_resources, gang=shape.gang)
@@ -158,13 +158,13 @@ def _batch_demand(state: State, group: Group) -> list[_BatchWaiting]:
     return list(by_kind.values())
 
 
-def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_small: bool) -> _BatchWaiting | None:
+def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_small: bool) -> BatchWaiting | None:
     """Describe `count` gangs of a task, or return None if they fit no pool. `is_small` allows their minimum size."""
     needed_ms, _, fit = node_needs(state, live, task)
     if fit is None:
         return None
     back_soon = set(nodes_of_resting_hosts(state, BRIEF_KINDS))  # A gang that needs more nodes still counts on these.
-    return _BatchWaiting(
+    return BatchWaiting(
         task_request(task),
         replace(fit.gang, min_replicas=task.gang.min_replicas) if is_small else fit.gang,
         count,
@@ -179,7 +179,7 @@ def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_sm
     )
 
 
-def _hold_demand(state: State, hold: RecoveryHold, pending: _BatchWaiting | None) -> _BatchWaiting | None:
+def _hold_demand(state: State, hold: RecoveryHold, pending: BatchWaiting | None) -> BatchWaiting | None:
     """Return a recovering gang's demand, with the nodes that it keeps and avoids.
 
     The gang requests its missing nodes even during its backoff.

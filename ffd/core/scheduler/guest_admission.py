@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ffd.core.model import AttemptId, Place, _Guest
+from ffd.core.model import AttemptId, Guest, Place
 from ffd.core.policy import stops_guests
 from ffd.core.queue.groups import ENTRY_ATTEMPT, ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane, Rerun, Shape
 from ffd.core.quota.admission import check_quota
@@ -126,7 +126,7 @@ class GuestRules:
 
     def terms(
         self, hosts: Sequence[Reservation], lane: Lane, tenant: Tenant, places: tuple[Place, ...]
-    ) -> _Guest | None:
+    ) -> Guest | None:
         """Return the terms on which a gang of `tenant` may start at `places` as a guest, or None if it must wait."""
         state = self._state
         duration_ms = lane.kind.duration_ms
@@ -150,7 +150,7 @@ class GuestRules:
             workflow = state.workflows[entry[ENTRY_WORKFLOW]]
             task_name = workflow.dag.names[entry[ENTRY_TASK]]
             attempts[AttemptId(workflow.row.id, task_name, entry[ENTRY_ITEM], entry[ENTRY_ATTEMPT] + 1)] = None
-        return _Guest(tuple(attempts), is_stoppable)
+        return Guest(tuple(attempts), is_stoppable)
 
     def takes_quota(self, host: Reservation, lane: Lane, tenant: Tenant, places: tuple[Place, ...]) -> bool:
         """Return whether a guest would leave its host too little quota. A gang without quota loses its nodes."""

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from ffd.core.model import AttemptId, Place, _Guest
+from ffd.core.model import AttemptId, Guest, Place
 from ffd.core.queue.groups import Lane
 from ffd.core.quota.admission import check_quota
 from ffd.core.scheduler.backfill import Reservation
@@ -45,7 +45,7 @@ class Proposal:
         places: tuple[Place, ...],
         lane: Lane,
         promise: Reservation | None = None,
-        guest_terms: _Guest | None = None,
+        guest_terms: Guest | None = None,
     ) -> None:
         """Propose to start a gang at `places` or, if the reservation `promise` is given, to preempt its victims."""
         self.attempt = attempt

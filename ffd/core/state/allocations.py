@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from ffd.core.model import AttemptId, _Guest
+from ffd.core.model import AttemptId, Guest
 from ffd.core.state.user_usage import UserUsage
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -115,7 +115,7 @@ class Allocations:
         self.version = 0
         self.gpu_version = 0
 
-    def add(self, attempt: AttemptId, live: LiveWorkflow, guest: _Guest | None = None) -> None:
+    def add(self, attempt: AttemptId, live: LiveWorkflow, guest: Guest | None = None) -> None:
         """Record that an attempt of the workflow `live` has received resources, and invalidate the affected caches."""
         self._last_sequence += 1
         entry = (self._last_sequence, attempt, live)

@@ -7,7 +7,7 @@ from bisect import bisect_right
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core.model import Attempt, AttemptId, Item, _WorkQueue
+from ffd.core.model import Attempt, AttemptId, Item, WorkQueue
 from ffd.core.row_parts.item_progress import Worker
 from ffd.core.state.persistence import PersistentState
 from ffd.core.workflow.live import LiveTask
@@ -19,7 +19,7 @@ def worker_joined(state: PersistentState, e: ev.WorkerJoined, at_ms: int) -> Non
     task, item = _touch(state, e.attempt)
     if task.value_owners is None:
         assert item.live is not None
-        task.value_owners = ValueOwners(_WorkQueue(e.digest, e.count, e.attempt, item.live.admitted_at_ms))
+        task.value_owners = ValueOwners(WorkQueue(e.digest, e.count, e.attempt, item.live.admitted_at_ms))
     queue = replace(task.value_owners.queue, skips_spare_workers=e.skips_spare_workers)
     if queue != task.row.work_queue:
         task.row.work_queue = queue

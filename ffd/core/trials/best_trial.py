@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ffd.core.repetitions import is_finite_number
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 from ffd.core.trials.copies import copy_pages, mapped_copies
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.one_line import has_no_file
@@ -20,7 +20,7 @@ class BestTrial(NamedTuple):
 
 def objective_of(labels: dict[str, str]) -> str:
     """Return the value of the `ffd-minimize` or `ffd-maximize` label, or "" if there is neither."""
-    return labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, ""))
+    return labels.get(MINIMIZE_LABEL, labels.get(MAXIMIZE_LABEL, ""))
 
 
 def best_trial(live: LiveWorkflow) -> BestTrial | None:
@@ -33,7 +33,7 @@ def best_trial(live: LiveWorkflow) -> BestTrial | None:
         return None
     if not live.dag.tasks[task].is_fanout and has_no_file(live.dag.definition):
         return None  # The label of a single command only says how to sort it among other runs.
-    sign = 1 if _MINIMIZE_LABEL in live.row.labels else -1
+    sign = 1 if MINIMIZE_LABEL in live.row.labels else -1
     best: BestTrial | None = None
     for index, outputs in _successful_items(live, task):
         value: Any = outputs.get(output)

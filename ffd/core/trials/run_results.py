@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ffd.core.expr import ExprError, NoValue, Scope, compile_expr, evaluate
-from ffd.core.spec import SUBWORKFLOW_SEPARATOR, _RunResult
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, RunResult
 from ffd.core.trials.copies import copy_variables
 from ffd.core.trials.copy_outputs import copy_outputs
 from ffd.core.workflow.copies.subworkflows import failed_inner_task
@@ -64,7 +64,7 @@ def run_results(live: LiveWorkflow, max_bytes: int = MAX_RESULTS_BYTES) -> RunRe
     return results
 
 
-def _evaluate(result: _RunResult, variables: _Variables) -> Any:
+def _evaluate(result: RunResult, variables: _Variables) -> Any:
     if result.error:
         raise ExprError(result.error)
     return evaluate(compile_expr(result.source, Scope(fixed_types=result.types)), variables, order=variables.key_order)

@@ -21,7 +21,7 @@ from ffd.core.packed_env import entry_values
 from ffd.core.resources import Amounts, amounts_on
 from ffd.core.role_request import task_request
 from ffd.core.roles import role_tasks
-from ffd.core.row_parts.expansions import _Expansions
+from ffd.core.row_parts.expansions import Expansions
 from ffd.core.spec import (
     INTERN_CACHE_SIZE,
     Gang,
@@ -129,7 +129,7 @@ class ComputedCopies(msgspec.Struct, frozen=True):
     definition: Spec  # as it is stored
     with_templates: Spec  # has both the templates and their copies
     templates: dict[str, SubworkflowCopy]  # by join task
-    expansions: _Expansions
+    expansions: Expansions
     params: dict[str, Any]  # the values that differ between the copies, which `Workflow.params` does not have
     lists_from: dict[str, list[str]]  # for each task, the joins in `expansions` whose lists it has produced
 

@@ -9,7 +9,7 @@ To raise one, add its kind to `DoubtKind` and to the table in docs/how-to/attent
 
     From                      Use
     a handler in the core     `handlers.doubts.raise_doubt`
-    the daemon or a runtime   the report `_DoubtFound`, or `ReplicaExited.doubts` for a successful replica
+    the daemon or a runtime   the report `DoubtFound`, or `ReplicaExited.doubts` for a successful replica
     a wrapper in the task     the record `_portable.report_lines.Doubt` in $FFD_OUTPUT; in the shell wrapper,
                               `tell KIND +doubt - TEXT`
     a submission's checks     `Submit.doubts`, or `Change.doubts` for a retry or a restart
@@ -29,7 +29,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ffd.core.causes.doubt_kinds import DoubtKind
-from ffd.core.model import AttemptId, _Doubt
+from ffd.core.model import AttemptId, Doubt
 from ffd.core.spec import Spec, Task
 from ffd.core.text import doubt_text
 
@@ -40,20 +40,20 @@ MAX_DOUBTS_COUNT: Final = 100  # for each run; later ones are dropped
 MAX_ITEMS_COUNT: Final = 100  # A doubt about more items concerns their whole task.
 MAX_TEXT_CHARS: Final = 500
 
-Doubts = tuple[_Doubt, ...]
+Doubts = tuple[Doubt, ...]
 
 
-def new_doubt(kind: DoubtKind, text: str, task: str = "", item: int = -1) -> _Doubt:
+def new_doubt(kind: DoubtKind, text: str, task: str = "", item: int = -1) -> Doubt:
     """Build a doubt about one item, about a whole task (`item` is -1), or about the run (`task` is "").
 
     `text` says what is in doubt and what to do. It need not name the task, which is shown before it.
     """
     if item < 0:
-        return _Doubt(kind, text, task)
-    return _Doubt(kind, text, task, (item,))
+        return Doubt(kind, text, task)
+    return Doubt(kind, text, task, (item,))
 
 
-def is_accepted(doubt: _Doubt, spec: Spec, tasks: Mapping[str, Task]) -> bool:
+def is_accepted(doubt: Doubt, spec: Spec, tasks: Mapping[str, Task]) -> bool:
     """Return whether `accept_doubts` hides a doubt. `tasks` has the workflow's tasks by name.
 
     A doubt about a sub-workflow or the whole run is hidden if any task in it accepts the kind.
@@ -75,7 +75,7 @@ def unaccepted(doubts: Doubts, spec: Spec) -> Doubts:
     return tuple([doubt for doubt in doubts if not is_accepted(doubt, spec, tasks)])
 
 
-def find_like(doubts: Doubts, doubt: _Doubt) -> _Doubt | None:
+def find_like(doubts: Doubts, doubt: Doubt) -> Doubt | None:
     """Return the stored doubt of the same kind about the same task, or None."""
     for stored in doubts:
         if stored.kind == doubt.kind and stored.task == doubt.task:
@@ -83,7 +83,7 @@ def find_like(doubts: Doubts, doubt: _Doubt) -> _Doubt | None:
     return None
 
 
-def with_doubt(doubts: Doubts, doubt: _Doubt) -> Doubts:
+def with_doubt(doubts: Doubts, doubt: Doubt) -> Doubts:
     """Return `doubts` after adding one. If there is a doubt like it, only add its items to that one."""
     stored = find_like(doubts, doubt)
     if stored is None:
@@ -121,7 +121,7 @@ def concerning(doubts: Doubts, task: str = "", item: int = -1) -> Doubts:
 def of_result(doubts: Doubts, attempt: AttemptId) -> Doubts:
     """Return the doubts to cache with an attempt's result. A later submission is checked for its own."""
     found = concerning(doubts, attempt.task, attempt.item)
-    return tuple([_Doubt(doubt.kind, doubt.text) for doubt in found if not doubt.is_about_submission])
+    return tuple([Doubt(doubt.kind, doubt.text) for doubt in found if not doubt.is_about_submission])
 
 
 def doubts_text(doubts: Doubts) -> str:

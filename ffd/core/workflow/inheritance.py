@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ffd.core.effects import _Inheritance
+from ffd.core.effects import Inheritance
 from ffd.core.packed_env import inherits_env, sets_inherit_env
 from ffd.core.spec import Spec, Task
 
 
-def inheritance_of(task: Task, inherits_terminal: bool) -> _Inheritance:
+def inheritance_of(task: Task, inherits_terminal: bool) -> Inheritance:
     """Return the variables that a task inherits. `inherits_terminal` is the field of its run.
 
     A cache key cannot see inherited variables, so a cached task gets only those that should not change its result.

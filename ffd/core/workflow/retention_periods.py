@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Restart, Retry, SetTag, SetTtl
-from ffd.core.model import TERMINAL, _Periods
+from ffd.core.model import TERMINAL, Periods
 from ffd.core.spec import Spec
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
@@ -35,14 +35,14 @@ def effective_ms(period_ms: int, default_ms: int) -> int:
     return period_ms or default_ms or NEVER_MS
 
 
-def after_extension(live: LiveWorkflow, command: SetTtl) -> _Periods:
+def after_extension(live: LiveWorkflow, command: SetTtl) -> Periods:
     """Return the periods after `ffd set RUN ttl=` by a user who may not shorten them."""
     earlier_minimum_ms = live.row.periods.minimum_ms if live.row.periods else 0
-    requested = _Periods(command.ttl_ms, command.ttl_ms)
+    requested = Periods(command.ttl_ms, command.ttl_ms)
     return _longer(_current(live), requested, command, max(command.ttl_ms, earlier_minimum_ms))
 
 
-def after_last_tag(live: LiveWorkflow, command: SetTag, now_ms: int) -> tuple[int, _Periods] | None:
+def after_last_tag(live: LiveWorkflow, command: SetTag, now_ms: int) -> tuple[int, Periods] | None:
     """Return the ttl and the periods with which the retention period of a run that has lost its last tag starts again.
 
     Moving a tag would otherwise delete the earlier model at once. Return None if no period is running.
@@ -54,10 +54,10 @@ def after_last_tag(live: LiveWorkflow, command: SetTag, now_ms: int) -> tuple[in
         return None
     ttl_ms = period_ms + max(0, now_ms - row.ended_at_ms)
     minimum_ms = row.periods.minimum_ms if row.periods else 0
-    return ttl_ms, _longer(_current(live), _Periods(ttl_ms, ttl_ms), command, minimum_ms)
+    return ttl_ms, _longer(_current(live), Periods(ttl_ms, ttl_ms), command, minimum_ms)
 
 
-def after_update(live: LiveWorkflow, updated: Spec, command: Retry | Restart) -> _Periods | None:
+def after_update(live: LiveWorkflow, updated: Spec, command: Retry | Restart) -> Periods | None:
     """Return the periods once `updated` replaces the workflow's file, or None if they need no adjustment."""
     row = live.row
     if _has_same_ttl(live, updated):  # For example, `ffd retry --code` sends the current file again.
@@ -67,7 +67,7 @@ def after_update(live: LiveWorkflow, updated: Spec, command: Retry | Restart) ->
     if command.by != row.by and not command.is_admin:
         periods = _longer(_current(live), written, command, minimum_ms)
     elif minimum_ms:
-        periods = _longer(written, _Periods(minimum_ms, minimum_ms), command, minimum_ms)
+        periods = _longer(written, Periods(minimum_ms, minimum_ms), command, minimum_ms)
     else:
         return None
     return None if periods == written else periods
@@ -106,16 +106,16 @@ def _has_same_ttl(live: LiveWorkflow, updated: Spec) -> bool:
     return (updated.ttl_success_ms, updated.ttl_failure_ms) == (current.ttl_success_ms, current.ttl_failure_ms)
 
 
-def _current(live: LiveWorkflow) -> _Periods:
-    return _Periods(own_period_ms(live, "succeeded"), own_period_ms(live, "failed"))
+def _current(live: LiveWorkflow) -> Periods:
+    return Periods(own_period_ms(live, "succeeded"), own_period_ms(live, "failed"))
 
 
-def _written(live: LiveWorkflow, spec: Spec) -> _Periods:
+def _written(live: LiveWorkflow, spec: Spec) -> Periods:
     """Return the periods of a workflow file, unless the submitter or an admin has overridden them with `ffd set`."""
-    return _Periods(live.row.ttl_ms or spec.ttl_success_ms, live.row.ttl_ms or spec.ttl_failure_ms)
+    return Periods(live.row.ttl_ms or spec.ttl_success_ms, live.row.ttl_ms or spec.ttl_failure_ms)
 
 
-def _longer(kept: _Periods, other: _Periods, command: SetTtl | SetTag | Retry | Restart, minimum_ms: int) -> _Periods:
+def _longer(kept: Periods, other: Periods, command: SetTtl | SetTag | Retry | Restart, minimum_ms: int) -> Periods:
     """Choose the longer period for each outcome. A tie goes to `kept`."""
     success_ms = kept.success_ms
     if effective_ms(other.success_ms, command.success_ms) > effective_ms(success_ms, command.success_ms):
@@ -123,7 +123,7 @@ def _longer(kept: _Periods, other: _Periods, command: SetTtl | SetTag | Retry | 
     failure_ms = kept.failure_ms
     if effective_ms(other.failure_ms, command.failure_ms) > effective_ms(failure_ms, command.failure_ms):
         failure_ms = other.failure_ms
-    return _Periods(success_ms, failure_ms, minimum_ms)
+    return Periods(success_ms, failure_ms, minimum_ms)
 
 
 def _text(period_ms: int) -> str:

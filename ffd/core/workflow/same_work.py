@@ -24,7 +24,7 @@ import msgspec
 from ffd.compiler.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core.expr import references
 from ffd.core.roles import role_tasks
-from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _GangRole
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, GangRole, Need, Task, Template, Text
 from ffd.core.workflow.copies.computed_copies import list_producers
 from ffd.core.workflow.copies.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core.workflow.dag import Dag
@@ -84,7 +84,7 @@ def program(task: Task, name: str) -> tuple[list[Any], tuple[Any, ...]]:
     return fields, shape
 
 
-def _role_shape(role: _GangRole) -> tuple[Any, ...]:
+def _role_shape(role: GangRole) -> tuple[Any, ...]:
     return role.replicas, role.launcher, role.resources.gpu_count
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ffd.core.model import AttemptId
-from ffd.core.pages import _MIN_IDLE_MS, IdleReplica, IdleReport
+from ffd.core.pages import MIN_IDLE_MS, IdleReplica, IdleReport
 from ffd.core.resources import GPU_MILLIS
 from ffd.core.state.apply import State
 from ffd.core.text import short_duration
@@ -64,7 +64,7 @@ def idle_report(state: State, idle: IdleGpus, min_idle_ms: int, is_selected: Cal
 def idle_text(idle: IdleGpus, attempt: AttemptId) -> str:
     """Say how long all of an attempt's GPUs have been idle, or return "" if that is too short to mention."""
     idle_ms, stops_in_ms = idle.idle_ms(attempt), idle.stops_in_ms(attempt)
-    if idle_ms < min(_MIN_IDLE_MS, _MIN_IDLE_MS if stops_in_ms is None else stops_in_ms):
+    if idle_ms < min(MIN_IDLE_MS, MIN_IDLE_MS if stops_in_ms is None else stops_in_ms):
         return ""
     stop = "" if stops_in_ms is None else f"; unless it uses them, it is stopped in {short_duration(stops_in_ms)}"
     return f"has had idle GPUs for {short_duration(idle_ms)}{stop}"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.core.model import AttemptId, _KeptCheckpoint
-from ffd.core.reports import _CheckpointsScanned
+from ffd.core.model import AttemptId, KeptCheckpoint
+from ffd.core.reports import CheckpointsScanned
 from ffd.core.workflow.attention import STEP_NOT_COMPARABLE
 from ffd.core.workflow.checkpoints.ranking import Standings
 from ffd.core.workflow.live import LiveWorkflow
@@ -36,11 +36,11 @@ def _reported_step(term: LoadedTerm, live: LiveWorkflow, attempt: AttemptId) -> 
     return step if isinstance(step, int) and 0 <= step < 10**18 else 0  # A metric can have the name `step` too.
 
 
-def scan_report(attempt: AttemptId, parts: dict[str, str], reported_step: int = 0) -> _CheckpointsScanned:
-    """Parse the fields of a `_KeptCheckpoint` and of the report. `parts` is empty if the wrapper has no news."""
+def scan_report(attempt: AttemptId, parts: dict[str, str], reported_step: int = 0) -> CheckpointsScanned:
+    """Parse the fields of a `KeptCheckpoint` and of the report. `parts` is empty if the wrapper has no news."""
     if not parts:
-        return _CheckpointsScanned(attempt)
-    return _CheckpointsScanned(
+        return CheckpointsScanned(attempt)
+    return CheckpointsScanned(
         attempt,
         _parse(parts, reported_step),
         is_rescan=parts.get("is_rescan") == "True",
@@ -61,10 +61,10 @@ def scan_answer(live: LiveWorkflow, name: str, *, with_order: bool) -> list[dict
     return [states, {"spare": spare, "needed": needed}]
 
 
-def _parse(parts: dict[str, str], reported_step: int) -> _KeptCheckpoint:
+def _parse(parts: dict[str, str], reported_step: int) -> KeptCheckpoint:
     daemon_fields = {"is_released": False, "doubt_kind": "", "reported_step": reported_step, "numbering": 0}
     try:
-        found = msgspec.convert({**parts, **daemon_fields}, _KeptCheckpoint, strict=False)
+        found = msgspec.convert({**parts, **daemon_fields}, KeptCheckpoint, strict=False)
     except (msgspec.ValidationError, UnicodeError) as error:
         raise Refusal(f"the checkpoint is invalid: {error}", field="parts") from None
     has_valid_numbers = all(0 <= number < 10**18 for number in (found.step, found.saved_at_ms))

@@ -25,7 +25,7 @@ from ffd.core.model import Workflow
 from ffd.core.packed_env import declared_variables, metrics_fields, with_entries
 from ffd.core.repeats.source_files import without_source
 from ffd.core.row_parts.awaited_run import AwaitedRun
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, IMPLIED_RETRY, WHOLE_SNAPSHOT, Spec, Task, Template
+from ffd.core.spec import IMPLIED_RETRY, MAXIMIZE_LABEL, MINIMIZE_LABEL, WHOLE_SNAPSHOT, Spec, Task, Template
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.one_line import SPLIT_DATA_VARIABLE, regex_outputs
@@ -36,7 +36,7 @@ from ffd.errors import Refusal
 DELETED = "a run that has finished and has been deleted by the retention policy"
 DELETED_WARNING = f"this idempotency key was already used for {DELETED}; nothing was submitted"
 _CONFLICT = "this idempotency key was already used for a different request"
-_OBJECTIVE_LABELS = (_MINIMIZE_LABEL, _MAXIMIZE_LABEL)
+_OBJECTIVE_LABELS = (MINIMIZE_LABEL, MAXIMIZE_LABEL)
 _HINT = "nothing was submitted; use a new idempotency key only if you want a second run"
 
 

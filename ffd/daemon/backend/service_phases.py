@@ -20,7 +20,7 @@ import msgspec
 from ffd.core.causes.program_error import SEARCHED_BYTES, error_line, excerpt
 from ffd.core.handlers.faults.service_failures import silence_text
 from ffd.core.model import AttemptId
-from ffd.core.reports import _ServiceLost, _ServiceRestarted
+from ffd.core.reports import ServiceLost, ServiceRestarted
 from ffd.core.roles import role_task
 from ffd.core.scheduler.pending_item import label
 from ffd.core.spec import Task
@@ -75,7 +75,7 @@ async def answer_phase(
         current = term.state.current(attempt)
         return StagingState(current is not None and current[3].stop_cause is None, [{"stacks": stacks}])
 
-    await term.inbox.tell(_ServiceLost(attempt, rank, parts.get("problem", "")))
+    await term.inbox.tell(ServiceLost(attempt, rank, parts.get("problem", "")))
     current = term.state.current(attempt)
     cause = current[3].stop_cause if current is not None else None
     await term.commits.wait_durable()
@@ -97,7 +97,7 @@ async def _record_restart(
 
     async def record(error: str) -> None:
         age_ms = restart.age_ms + round(deps.clock.monotonic_ms() - received_ms)
-        await term.inbox.tell(_ServiceRestarted(attempt, rank, restart.number, age_ms, error, restart.is_complete))
+        await term.inbox.tell(ServiceRestarted(attempt, rank, restart.number, age_ms, error, restart.is_complete))
         await term.commits.wait_durable()
 
     if restart.problem:

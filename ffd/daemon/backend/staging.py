@@ -37,12 +37,12 @@ from ffd._portable import keepalive
 from ffd.core.handlers.failure_artifacts import would_retry
 from ffd.core.model import Attempt, AttemptId, Item
 from ffd.core.reports import (
+    CheckpointFound,
+    DumpsRead,
+    FailureArtifactsStored,
+    ProgramFailed,
+    ProgressUnsaved,
     ReplicaSetUp,
-    _CheckpointFound,
-    _DumpsRead,
-    _FailureArtifactsStored,
-    _ProgramFailed,
-    _ProgressUnsaved,
 )
 from ffd.core.row_parts.rank_states import Rank, RankState, ReplicaDumps
 from ffd.core.spec import STORED_SCHEME, Gang
@@ -81,7 +81,7 @@ async def report_phase(
     if phase in ("checkpoints", "evictions"):
         return await answer_scan(term, attempt, parts, with_order=phase == "evictions")
     if phase == "dumps":
-        await term.inbox.tell(_DumpsRead(attempt, rank, parse_dumps(parts)))
+        await term.inbox.tell(DumpsRead(attempt, rank, parse_dumps(parts)))
         return StagingState(True)
     if phase == _JOINING:
         return await _await_leader(term, attempt, parts.get("leader", ""), wait_s)
@@ -96,7 +96,7 @@ async def report_phase(
     elif phase == _ENDED:
         liveness.parts.setdefault(_ENDED, {})[rank] = {}
         if item.state == "running" and _EXIT_CODE.fullmatch(code := parts.get("code", "")):
-            await term.inbox.tell(_ProgramFailed(attempt, rank, max(int(code), -1), max(-int(code), 0)))
+            await term.inbox.tell(ProgramFailed(attempt, rank, max(int(code), -1), max(-int(code), 0)))
             await term.commits.wait_durable()
         retry = [{"retry": "yes"}] if would_retry(term.state, attempt) else []
         return StagingState({*liveness.parts[_ENDED], *running.exited}.issuperset(writers), retry)
@@ -111,7 +111,7 @@ async def report_phase(
         await _record_checkpoint(term, attempt, parts.get("age_ms", ""))
         return StagingState(True)
     elif phase == "unsaved":
-        await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))
+        await term.inbox.tell(ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))
         await term.commits.wait_durable()
         return StagingState(True)
     else:
@@ -154,7 +154,7 @@ async def _await_leader(term: LoadedTerm, attempt: AttemptId, leader: str, wait_
 async def _record_checkpoint(term: LoadedTerm, attempt: AttemptId, age_ms: str) -> None:
     if not _AGE.fullmatch(age_ms):
         raise Refusal("`age_ms` must be a whole number of milliseconds", field="parts")
-    await term.inbox.tell(_CheckpointFound(attempt, int(age_ms)))
+    await term.inbox.tell(CheckpointFound(attempt, int(age_ms)))
     await term.commits.wait_durable()
 
 
@@ -164,7 +164,7 @@ async def _record_failure_artifacts(term: LoadedTerm, attempt: AttemptId, rank: 
         if (match := _STORED.fullmatch(text)) is None:
             raise Refusal(f"artifact {name}: expected a size, a checksum and a digest", field="parts")
         values[name] = {"uri": f"{STORED_SCHEME}{project}/{match[3]}", "size": int(match[1]), "sha256": match[2]}
-    await term.inbox.tell(_FailureArtifactsStored(attempt, rank, values))
+    await term.inbox.tell(FailureArtifactsStored(attempt, rank, values))
     await term.commits.wait_durable()
 
 

@@ -13,7 +13,7 @@ from ffd._portable.work_queue import REVISION
 from ffd.core.handlers.roles.role_stop import spared_ranks
 from ffd.core.model import AttemptId
 from ffd.core.quota.teams import team_of
-from ffd.core.reports import InputsRead, _ValueRequested
+from ffd.core.reports import InputsRead, ValueRequested
 from ffd.daemon.backend import deferred
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.execution.metric_sources import SERVICE_OFFSET
@@ -167,7 +167,7 @@ class TaskCalls(ABC):
             self._record_activity(term, attempt, rank)
         return await barrier.passed(spread_ms(wait_ms, 0, self._chance()) / 1000 if wait_ms else None)
 
-    async def take_value(self, report: _ValueRequested) -> TakenValue:
+    async def take_value(self, report: ValueRequested) -> TakenValue:
         await self.check(report.attempt)
         term = self.require_leader()
         term.ephemeral.record_activity(report.attempt, self._deps.clock.wall_ms())

@@ -36,7 +36,7 @@ from ffd.daemon.offline.unfinished_restore import refuse_unfinished_restore
 from ffd.daemon.token_keys import KEY_FILE
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import Settings
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins.interfaces import optional
 from ffd.plugins.store.statedir import MARKS, HighWater
 from ffd.plugins.support.concurrency import for_each
@@ -367,7 +367,7 @@ def _omissions(settings: Settings, contents: Contents, entries: Listing, copier:
 def _runtime_work_dir(settings: Settings) -> str:
     """Return the runtime's work directory, or "" if it declares none."""
     try:
-        runtime: object = _registry.find("runtime", settings.daemon.runtime)
+        runtime: object = registry.find("runtime", settings.daemon.runtime)
     except WrongSettings:  # a backup does not need the plugin to be installed
         return ""
     if not optional.supports(runtime, optional.DeclaresWorkDirectory):

@@ -18,7 +18,7 @@ from ffd.daemon.write_path import restores
 from ffd.daemon.write_path.cleanup import POLICY, Policy
 from ffd.errors import PluginError, Refusal
 from ffd.host.config.settings import Settings
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins.interfaces.records import LAST_CHAR, ROW_PREFIX
 from ffd.plugins.ports import Head
 from ffd.plugins.secrets.run_secrets import RUN_SECRETS
@@ -62,7 +62,7 @@ class Contents(NamedTuple):
 def require_supported(settings: Settings) -> None:
     if (name := settings.daemon.store) not in STORES:
         raise Refusal(f"backups need the sqlite or postgres store, not {name}", code="unsupported")
-    _registry.find("store", name)  # explains a missing driver
+    registry.find("store", name)  # explains a missing driver
 
 
 async def take_snapshot(settings: Settings, path: Path) -> None:

@@ -17,7 +17,7 @@ from ffd.daemon.write_path.records import rows_of
 from ffd.daemon.write_path.restores import Loss
 from ffd.errors import FfdError
 from ffd.host.config.settings import Settings
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins._runtime.local.mark_file import MarkFile
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.interfaces.marks import MarkPlace
@@ -53,7 +53,7 @@ async def finish_restore(settings: Settings) -> Loss:
     places += storage_places(settings, open_blob_store(settings.of_plugin("blobs"), state_dir), None)
     clock, entropy = SystemClock(), SystemEntropy()
     async with AsyncExitStack() as stack:
-        store: Store = await stack.enter_async_context(_registry.make("store", name, arguments))
+        store: Store = await stack.enter_async_context(registry.make("store", name, arguments))
         owner = f"restore {entropy.random_bytes(4).hex()}"
         held = await stack.enter_async_context(hold_offline_lease(store, owner, settings.daemon.lease_ttl_ms, clock))
         loaded = await store.load(held.lease)

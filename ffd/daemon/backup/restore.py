@@ -36,7 +36,7 @@ from ffd.daemon.token_keys import KEY_FILE
 from ffd.errors import FfdError, Refusal
 from ffd.host.atomic_file import replace_file
 from ffd.host.config.settings import Settings
-from ffd.plugins import registry as _registry
+from ffd.plugins import registry
 from ffd.plugins.ports import CopiedStore, Head
 from ffd.plugins.secrets.keys import Keyring
 from ffd.plugins.store import statedir
@@ -310,6 +310,6 @@ async def _replace_postgres(settings: Settings, scratch: Path, head: Head | None
 async def _leased(name: str, settings: Settings, state_dir: Path) -> AsyncIterator[tuple[CopiedStore, OfflineLease]]:
     async with AsyncExitStack() as stack:
         arguments = {"state_dir": state_dir, "settings": settings.of_plugin(name)}
-        store = await stack.enter_async_context(_registry.make("store", name, arguments))
+        store = await stack.enter_async_context(registry.make("store", name, arguments))
         holding = hold_offline_lease(store, f"restore {layout.new_name()}", settings.daemon.lease_ttl_ms, SystemClock())
         yield store, await stack.enter_async_context(holding)

@@ -24,7 +24,7 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import Word, without_outputs
 from ffd.core.cache.cache_key import RenderedTask, render_task_or_role
 from ffd.core.cache.work_digest import visible_inputs_digest
-from ffd.core.effects import Launch, _ArtifactDirectory
+from ffd.core.effects import ArtifactDirectory, Launch
 from ffd.core.expr import ExprError
 from ffd.core.packed_env import artifact_locations, artifact_variable
 from ffd.core.spec import SCHEME
@@ -63,7 +63,7 @@ class _Written(NamedTuple):
 
 
 class _Work(NamedTuple):
-    """What one item does in a directory. See `_ArtifactDirectory`."""
+    """What one item does in a directory. See `ArtifactDirectory`."""
 
     digest: str
     mentions: list[str]
@@ -120,7 +120,7 @@ class ArtifactDirectories:
             known[key] = UsedVersions(live.row.base_dir, view, runs_only_python)
         return known[key]
 
-    def _plan(self, live: LiveWorkflow, launch: Launch, name: str, path: str) -> _ArtifactDirectory | None:
+    def _plan(self, live: LiveWorkflow, launch: Launch, name: str, path: str) -> ArtifactDirectory | None:
         row = live.row
         task = live.tasks[launch.attempt.task]
         spec = task.vertex.spec
@@ -138,7 +138,7 @@ class ArtifactDirectories:
         mentions = sorted({mention for work in works for mention in work.mentions})
         if len(mentions) > MENTIONS_COUNT or (is_shared and spec.cache) or self._is_needed(live, launch, place):
             mode = "keep"
-        return _ArtifactDirectory(
+        return ArtifactDirectory(
             key=_digest([row.project, row.name, spec.name, place.key]),
             work=_digest([work.digest for work in works]),
             opening=f"{row.id}-{row.accepted_at_ms}-{task.row.since_round}.{row.round}",
@@ -195,7 +195,7 @@ class ArtifactDirectories:
 
 
 def _versions(used: UsedVersions, launch: Launch, name: str, works: list[_Work]) -> str:
-    """Return `_ArtifactDirectory.versions` for the items that fill the artifact `name`. This blocks."""
+    """Return `ArtifactDirectory.versions` for the items that fill the artifact `name`. This blocks."""
     words = dict.fromkeys(without_outputs(launch_words(launch)))
     words.update((word, None) for work in works for word in work.words)
     return used.lines(list(words)[:WORDS_COUNT], launch.workdir, artifact_path(launch, name))

@@ -21,7 +21,7 @@ import anyio
 from ffd.core.cache.after_variables import uses_directory
 from ffd.core.effects import Launch
 from ffd.core.model import Rows, Workflow
-from ffd.core.reports import AnyReport, ReplicaExited, _WarningFound
+from ffd.core.reports import AnyReport, ReplicaExited, WarningFound
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.state.apply import State
 from ffd.daemon.checks.reader import FileReader, unread_text
@@ -45,7 +45,7 @@ async def check_awaited_files(
     if run.directory_owner and uses_directory(task) and not launch.report_only:
         is_present, unread = await reader.read(lambda: os.path.isdir(visit(run.directory)))
         if unread:
-            return _WarningFound(attempt, "unchecked directory", unread_text(unread, "that it still exists"))
+            return WarningFound(attempt, "unchecked directory", unread_text(unread, "that it still exists"))
         if not is_present and "removed_files" not in task.accept_doubts:
             return ReplicaExited(attempt, 0, kind="input", message=run.without_files().missing_text, lost_input="")
     if run.directory_owner or not run.directory or attempt.item > 0 or not uses_directory(task):
@@ -56,7 +56,7 @@ async def check_awaited_files(
                 f"{other} has worked in the directory of {run.handle} since that ended, and may have replaced its "
                 "files; `--code .` gives a run its own directory"
             )
-            return _WarningFound(attempt, "shared directory", text)
+            return WarningFound(attempt, "shared directory", text)
     return None
 
 

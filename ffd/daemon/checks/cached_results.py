@@ -14,8 +14,8 @@ from msgspec.structs import astuple, replace
 from ffd.core.cache.hit_checks import rerun_reason
 from ffd.core.cache.misses import NOTED_ITEMS_COUNT, slot_of
 from ffd.core.cache.reads import PACKAGES_NOTE, WRITES_NOTE, upstream_names
-from ffd.core.effects import CheckArtifacts, _ReadsCheck
-from ffd.core.reports import ReplicaExited, _ChangedReads
+from ffd.core.effects import CheckArtifacts, ReadsCheck
+from ffd.core.reports import ChangedReads, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
@@ -28,7 +28,7 @@ from ffd.daemon.checks.submitted_sources import SubmittedSources
 from ffd.daemon.checks.write_checks import WriteChecks
 from ffd.host.file_changes.versions import decode_version
 
-Changes = dict[int, _ChangedReads]  # by item
+Changes = dict[int, ChangedReads]  # by item
 UsedUp = dict[int, list[str]]  # by item, the outputs that their own run has used up (see `intermediate_files`)
 
 
@@ -68,7 +68,7 @@ class CachedResults:
             return found
         has_miss = any(each.overwritten or set(each.changed) - set(each.gone) for each in found.values())
         if has_miss or not await self._will_dependents_hit(live, check.task, check.reads, {check.task}):
-            return _merged(found, {item: _ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
+            return _merged(found, {item: ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
         if check.workflow in self._state.workflows:
             self._excused.setdefault(check.workflow, {}).setdefault(check.task, set()).update(*used_up.values())
         return found
@@ -95,7 +95,7 @@ class CachedResults:
             report = replace(report, doubts=(*report.doubts, new_doubt("cached_overwritten", text)))
         return report
 
-    async def _compare(self, live: LiveWorkflow, task: str, check: _ReadsCheck) -> tuple[Changes, UsedUp]:
+    async def _compare(self, live: LiveWorkflow, task: str, check: ReadsCheck) -> tuple[Changes, UsedUp]:
         items = {item: dict(texts) for item, texts in check.items.items()}
         writes = {item: texts.pop(WRITES_NOTE) for item, texts in items.items() if WRITES_NOTE in texts}
         packages = {item: texts.pop(PACKAGES_NOTE) for item, texts in items.items() if PACKAGES_NOTE in texts}
@@ -107,11 +107,11 @@ class CachedResults:
         by_note = {}
         for note in set(packages.values()):
             changes, unread = await self._reader.read(partial(changed_packages, note), math.inf)
-            by_note[note] = changes or _ChangedReads(unchecked=tuple(unread))
+            by_note[note] = changes or ChangedReads(unchecked=tuple(unread))
         of_packages = {item: by_note[note] for item, note in packages.items()}
         return _merged(of_reads, of_writes, of_packages), used_up
 
-    async def _will_dependents_hit(self, live: LiveWorkflow, task: str, like: _ReadsCheck, seen: set[str]) -> bool:
+    async def _will_dependents_hit(self, live: LiveWorkflow, task: str, like: ReadsCheck, seen: set[str]) -> bool:
         """Predict whether the tasks that need `task` will reuse their latest results. `seen` were examined before."""
         dependents = [name for name, _ in live.dag.vertices[task].children]
         upstream = [other for name in dependents for other in sorted(upstream_names(live.dag, name))]
@@ -133,7 +133,7 @@ class CachedResults:
             found, used_up = await self._compare(live, name, replace(like, items=reads, other_dirs={}))
             for item, inputs in stored.items():
                 without_arguments = replace(inputs, key_orders={})  # They cannot be evaluated yet.
-                if rerun_reason(without_arguments, live, other.vertex.spec, item, found.get(item, _ChangedReads())):
+                if rerun_reason(without_arguments, live, other.vertex.spec, item, found.get(item, ChangedReads())):
                     return False
             if used_up and not await self._will_dependents_hit(live, name, like, seen):
                 return False
@@ -144,6 +144,6 @@ def _merged(*parts: Changes) -> Changes:
     merged: Changes = {}
     for part in parts:
         for item, changes in part.items():
-            fields = zip(astuple(merged.get(item, _ChangedReads())), astuple(changes), strict=True)
-            merged[item] = _ChangedReads(*(tuple(dict.fromkeys(first + second)) for first, second in fields))
+            fields = zip(astuple(merged.get(item, ChangedReads())), astuple(changes), strict=True)
+            merged[item] = ChangedReads(*(tuple(dict.fromkeys(first + second)) for first, second in fields))
     return merged

@@ -16,7 +16,7 @@ from functools import partial
 import anyio
 
 from ffd._portable.contexts import default_state_dir
-from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound
+from ffd.core.reports import AnyReport, DoubtFound, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
 from ffd.daemon.checks.reader import TIMEOUT_S, FileReader
@@ -61,7 +61,7 @@ class CheckpointLinks:
                 await self._reader.wait_for(lambda: link_files(os.path.abspath(f"{root}/{source}"), f"{root}/{target}"))
         except (OSError, Unavailable) as error:
             text = f"later tasks may not find its files in `checkpoint.path` ({str(error) or 'timed out'})"
-            return [_DoubtFound(attempt, new_doubt("item_checkpoints", f"{text}; put the item's value in the path"))]
+            return [DoubtFound(attempt, new_doubt("item_checkpoints", f"{text}; put the item's value in the path"))]
         return []
 
 

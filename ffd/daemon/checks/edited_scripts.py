@@ -19,7 +19,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES, join_path
-from ffd.core.effects import _SubmittedFile
+from ffd.core.effects import SubmittedFile
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec
 from ffd.core.workflow.live import LiveWorkflow
@@ -97,7 +97,7 @@ def _find(
             yield each.task, tuple(dict.fromkeys((*scripts[each.task], *names)))
 
 
-def _is_edited(file: _SubmittedFile, results: _Results, record: Record) -> bool:
+def _is_edited(file: SubmittedFile, results: _Results, record: Record) -> bool:
     if not results.first_at_ms:
         return True
     since_ms = results.first_at_ms

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from ffd.core.effects import _SubmittedFile
+from ffd.core.effects import SubmittedFile
 from ffd.host.file_changes.named_paths import PATHS_COUNT, NamedVersions
 from ffd.host.file_changes.submitted import version_of
 from ffd.host.file_changes.versions import FileVersion
@@ -68,7 +68,7 @@ class History(msgspec.Struct, omit_defaults=True):
     launches: dict[str, dict[str, list[tuple[int, FileVersion]]]] = {}
     queues: dict[str, QueueData] = {}
 
-    def note_retry(self, old: Mapping[str, _SubmittedFile], new: Mapping[str, _SubmittedFile]) -> None:
+    def note_retry(self, old: Mapping[str, SubmittedFile], new: Mapping[str, SubmittedFile]) -> None:
         """Keep the `old` versions that the `new` record of a retry or restart replaces."""
         for path in new.keys() - old.keys():
             self.original.setdefault(path, None)
@@ -76,7 +76,7 @@ class History(msgspec.Struct, omit_defaults=True):
             if path not in new or version_of(file).differs_from(version_of(new[path])):
                 self.original.setdefault(path, version_of(file))
 
-    def note_launch(self, task: str, at_ms: int, file: _SubmittedFile, edited: FileVersion | None) -> bool:
+    def note_launch(self, task: str, at_ms: int, file: SubmittedFile, edited: FileVersion | None) -> bool:
         """Note that a task got the recorded `file`, or its `edited` version. Return whether that is new."""
         if edited is None and file.path not in self.original:
             return False
@@ -90,7 +90,7 @@ class History(msgspec.Struct, omit_defaults=True):
         return True
 
     def versions(
-        self, task: str, path: str, recorded: _SubmittedFile | None, since_ms: int, until_ms: int
+        self, task: str, path: str, recorded: SubmittedFile | None, since_ms: int, until_ms: int
     ) -> list[FileVersion]:
         """Return the versions of a file that a task had in a period, or [] if they are unknown."""
         first = self.original.get(path, version_of(recorded) if recorded else None)

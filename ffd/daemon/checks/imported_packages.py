@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from ffd.core.reports import _ChangedReads
+from ffd.core.reports import ChangedReads
 from ffd.host import read_recorder as recorder
 from ffd.host.file_changes.sources import Disk, compare
 from ffd.host.file_changes.stalls import visit
@@ -38,12 +38,12 @@ def record_packages(modules: Iterable[str]) -> str:
     return recorder.OPTIONAL + msgspec.json.encode(packages).decode() if packages else ""
 
 
-def changed_packages(note: str) -> _ChangedReads:
+def changed_packages(note: str) -> ChangedReads:
     """Compare a stored note with the packages that are installed now."""
     try:
         packages = msgspec.json.decode(note.removeprefix(recorder.OPTIONAL), type=_Packages)
     except msgspec.DecodeError:
-        return _ChangedReads(unchecked=("its packages",))
+        return ChangedReads(unchecked=("its packages",))
     changed = []
     unchecked = []
     for directory, versions in packages.items():
@@ -55,7 +55,7 @@ def changed_packages(note: str) -> _ChangedReads:
                     changed.append(label)
             except (OSError, ValueError):
                 unchecked.append(label)
-    return _ChangedReads(tuple(changed), tuple(unchecked))
+    return ChangedReads(tuple(changed), tuple(unchecked))
 
 
 def _versions(directory: str, module: str) -> Iterator[tuple[str, str]]:

@@ -15,7 +15,7 @@ from ffd._portable.program_files import FILES_COUNT, locate, used_files
 from ffd.compiler.sbatch import script_candidates
 from ffd.compiler.script import VARIABLE as EXPRESSION_PREFIX
 from ffd.compiler.script import command_of, written_paths
-from ffd.core.effects import Launch, _SubmittedFile
+from ffd.core.effects import Launch, SubmittedFile
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Task, Template
 from ffd.host.file_changes.named_paths import KERNEL_PATHS
@@ -43,7 +43,7 @@ class NamedFiles:
         words = ((task, word) for task in self._tasks for word in _candidates(task, params))
         self.words = list(islice(words, WORDS_COUNT))
         # `search` fills in the rest, with absolute paths.
-        self.files: dict[str, _SubmittedFile] = {}  # with their content
+        self.files: dict[str, SubmittedFile] = {}  # with their content
         self.used: dict[str, list[str]] = {}  # by `use_key`, the files that a named file leads to
         self._by_task: dict[str, list[str]] = {}
 
@@ -65,12 +65,12 @@ class NamedFiles:
             self._by_task.setdefault(task.name, []).extend(self.used[key])
         return self
 
-    def sources_of(self, task: str) -> list[_SubmittedFile]:
+    def sources_of(self, task: str) -> list[SubmittedFile]:
         """Return the task's scripts and settings files."""
         files = (self.files[path] for path in dict.fromkeys(self._by_task.get(task, ())))
         return [file for file in files if not is_data(file)]
 
-    def name_of(self, file: _SubmittedFile) -> str:
+    def name_of(self, file: SubmittedFile) -> str:
         return file.path.removeprefix(os.path.join(self._base_dir, ""))
 
     def _read_in_project(self, name: str) -> bytes | None:
@@ -98,7 +98,7 @@ def use_key(path: str, word: Word) -> str:
     return " ".join((path, *word.targets))
 
 
-def is_data(file: _SubmittedFile) -> bool:
+def is_data(file: SubmittedFile) -> bool:
     return not file.is_script and not is_source(file.path)
 
 

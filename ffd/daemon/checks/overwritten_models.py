@@ -27,7 +27,7 @@ from ffd.core.cache.cache_key import render_task
 from ffd.core.expr import ExprError
 from ffd.core.model import AttemptId
 from ffd.core.packed_env import has_inputs
-from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound, _WarningFound
+from ffd.core.reports import AnyReport, DoubtFound, ReplicaExited, WarningFound
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
@@ -87,10 +87,10 @@ class OverwrittenModelsCheck:
         path, unread = await self._reader.read(partial(_overwritten_model, successes))
         if unread:
             text = unread_text(unread, "whether the items overwrite one model")
-            return [_WarningFound(report.attempt, "unchecked models", text)]
+            return [WarningFound(report.attempt, "unchecked models", text)]
         text = f"the items share {path} and appear to overwrite it, so it may not be the best item's"
         doubt = new_doubt("shared_output", f"{text}; put the item's value in the path")
-        return [_DoubtFound(each.attempt, doubt) for each in successes] if path else []
+        return [DoubtFound(each.attempt, doubt) for each in successes] if path else []
 
     def _add_success(self, attempt: AttemptId) -> list[_Success]:
         """Remember an item of a fan-out. Return the fan-out's successes, or none if this item adds nothing."""

@@ -16,8 +16,8 @@ from pathlib import PurePath
 from msgspec.structs import replace
 
 from ffd._portable.command_words import is_source
-from ffd.core.effects import _ReadsCheck
-from ffd.core.reports import _ChangedReads
+from ffd.core.effects import ReadsCheck
+from ffd.core.reports import ChangedReads
 from ffd.daemon.checks.reader import FileReader
 from ffd.errors import FfdError
 from ffd.host.file_changes.sources import Disk, Snapshot, SubmittedDisk, Verdict, compare
@@ -41,8 +41,8 @@ class ReadChecker:
         self._read_blob = read_blob
 
     async def changes(
-        self, check: _ReadsCheck, outputs: Mapping[str, list[str]] | None = None, view: TaskView | None = None
-    ) -> dict[int, _ChangedReads]:
+        self, check: ReadsCheck, outputs: Mapping[str, list[str]] | None = None, view: TaskView | None = None
+    ) -> dict[int, ChangedReads]:
         """Return the changed and unchecked files of each item that has any. A shared file is examined only once.
 
         `outputs` has, by directory, the paths that later tasks have added (see `later_outputs`). A directory that
@@ -89,7 +89,7 @@ class ReadChecker:
                 if gone and runs_in_base_dir:
                     emptied, _ = await self._reader.read(partial(_emptied, disk, versions, by_name))
                     gone += emptied or ()
-                found[item] = _ChangedReads(changed, unchecked, gone)
+                found[item] = ChangedReads(changed, unchecked, gone)
         return found
 
     async def _scan_disk(self, disk: Disk, reads: list[Read]) -> Verdicts:

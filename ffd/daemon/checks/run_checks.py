@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ffd.core.commands import Restart, Retry, Submit
 from ffd.core.effects import CheckArtifacts, Launch
 from ffd.core.model import Workflow
-from ffd.core.reports import AnyReport, ReplicaExited, _ChangedReads, _DoubtFound, _WarningFound
+from ffd.core.reports import AnyReport, ChangedReads, DoubtFound, ReplicaExited, WarningFound
 from ffd.core.workflow.files.written_paths import planned_row
 from ffd.daemon.checks.artifact_directories import ArtifactDirectories
 from ffd.daemon.checks.awaited_files import check_awaited_files
@@ -87,13 +87,13 @@ class RunChecks:
             return replace(launch, report_only=True)  # The runtime then starts nothing.
         launch, edit_doubt, unread = await self.records.check(launch)
         found = [
-            *(_DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), edit_doubt) if doubt),
+            *(DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), edit_doubt) if doubt),
             term.submitter_envs.warning_about(launch),
             self.records.warning_about(launch),
             awaited,
         ]
         if unread:
-            found.append(_WarningFound(attempt, "unchecked files", unread_text(sorted(set(unread)))))
+            found.append(WarningFound(attempt, "unchecked files", unread_text(sorted(set(unread)))))
         if any(found):
             await term.inbox.report([each for each in found if each])
         return await self._directories.add_to(launch, self.records.is_enabled)
@@ -114,7 +114,7 @@ class RunChecks:
                 found += await self._models.find_doubts(report)
         return found + await self.named_data.record(reports)
 
-    async def before_hit(self, check: CheckArtifacts) -> dict[int, _ChangedReads]:
+    async def before_hit(self, check: CheckArtifacts) -> dict[int, ChangedReads]:
         """Compare the recorded files of cached results, and return the findings by item."""
         return await self.named_data.cached_results.changes(check) if self.records.is_enabled else {}
 

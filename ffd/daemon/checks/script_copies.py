@@ -28,7 +28,7 @@ from ffd._portable.command_words import (
 from ffd._portable.program_files import has_name
 from ffd._portable.shell_commands import is_script_option, is_shell
 from ffd.compiler.script import VARIABLE as VALUE_PREFIX
-from ffd.core.effects import Launch, _RoleLaunch, _SubmittedFile
+from ffd.core.effects import Launch, RoleLaunch, SubmittedFile
 from ffd.daemon.checks.named_files import launch_words
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.host.atomic_file import replace_file
@@ -46,10 +46,10 @@ OWN_PATH_LOOKUP = b"Command="
 _BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
 _ASSIGNMENT = re.compile(r"(?<![^\s;&(])PYTHONPATH=(?=[^\s;])")
 
-Program = TypeVar("Program", Launch, _RoleLaunch)
+Program = TypeVar("Program", Launch, RoleLaunch)
 
 
-def written_sources(launch: Launch, named: Iterable[_SubmittedFile], read: Callable[[str], bytes | None]) -> list[str]:
+def written_sources(launch: Launch, named: Iterable[SubmittedFile], read: Callable[[str], bytes | None]) -> list[str]:
     """Return the source files that a launch's command, its shell scripts or its inline `files` write."""
     words = list(launch_words(launch))
     for file in named:
@@ -64,7 +64,7 @@ def _is_source_name(name: str) -> bool:
     return is_source(name) or name.endswith(".json")
 
 
-def is_shell_script(file: _SubmittedFile) -> bool:
+def is_shell_script(file: SubmittedFile) -> bool:
     return file.path.endswith((*SHELL_SUFFIXES, *MAKEFILES)) or (file.is_script and not file.path.endswith(".py"))
 
 
@@ -78,7 +78,7 @@ class EditedLaunch:
     """
 
     def __init__(
-        self, launch: Launch, view: TaskView, named: Sequence[_SubmittedFile], differing: list[str], copies: list[str]
+        self, launch: Launch, view: TaskView, named: Sequence[SubmittedFile], differing: list[str], copies: list[str]
     ) -> None:
         self.launch = launch
         self._stored = view.stored

@@ -34,9 +34,9 @@ from ffd._portable.command_words import Word, join_path
 from ffd._portable.program_files import locate
 from ffd.compiler.sbatch import script_candidates
 from ffd.core.commands import Accepted, Answer, Done
-from ffd.core.effects import Launch, _SubmittedFile
-from ffd.core.model import AttemptId, Workflow, _Doubt
-from ffd.core.reports import _WarningFound
+from ffd.core.effects import Launch, SubmittedFile
+from ffd.core.model import AttemptId, Doubt, Workflow
+from ffd.core.reports import WarningFound
 from ffd.core.spec import Spec, Task
 from ffd.core.state.apply import State
 from ffd.core.text import some
@@ -79,7 +79,7 @@ class Record(msgspec.Struct, omit_defaults=True, eq=False):
         unread: The paths that did not answer when the files were recorded.
     """
 
-    files: dict[str, _SubmittedFile] = {}
+    files: dict[str, SubmittedFile] = {}
     first_attempt: AttemptId | None = None
     first_launch_at_ms: int = 0
     used: dict[str, list[str]] = {}
@@ -239,7 +239,7 @@ class SubmittedFiles:
     def keeps_script(self, workflow: int) -> bool:
         return any(file.content for file in self._records.get(workflow, Record()).files.values())
 
-    async def check(self, launch: Launch) -> tuple[Launch, _Doubt | None, list[str]]:
+    async def check(self, launch: Launch) -> tuple[Launch, Doubt | None, list[str]]:
         """Return the launch to send to the runtime, a doubt about edited files, and the paths that did not answer."""
         workflow = launch.attempt.workflow
         record = self._records.get(workflow)
@@ -257,7 +257,7 @@ class SubmittedFiles:
         checked = launch.submitted.checked if launch.submitted else ()
         files = tuple(file for file in named if not self._in_use.by_others(workflow, file.path, record.at_ms))
         unchecked = tuple(file for file in files if file.path not in checked)
-        edits: dict[_SubmittedFile, FileVersion] = {}
+        edits: dict[SubmittedFile, FileVersion] = {}
         unread += record.unread if launch.attempt.item <= 0 else ()
         if launch.is_sbatch:
             launch = replace(launch, submitted_files=_with_job_script(launch, files))
@@ -271,7 +271,7 @@ class SubmittedFiles:
         queue_doubt, stalled = await self._note_launch(launch.attempt, record, files, edits)
         return launch, doubt_about_edits([file.name for file in edits]) or queue_doubt or mixed_doubt, unread + stalled
 
-    def _are_plainly_unchanged(self, files: Sequence[_SubmittedFile]) -> bool:
+    def _are_plainly_unchanged(self, files: Sequence[SubmittedFile]) -> bool:
         """Return whether a check that needs no thread proves that files have their recorded content."""
         if len(files) > INLINE_FILES_COUNT or any(last_device(file.path) not in self._own_devices for file in files):
             return False
@@ -300,9 +300,9 @@ class SubmittedFiles:
         self,
         attempt: AttemptId,
         record: Record,
-        files: Iterable[_SubmittedFile],
-        edits: Mapping[_SubmittedFile, FileVersion],
-    ) -> tuple[_Doubt | None, list[str]]:
+        files: Iterable[SubmittedFile],
+        edits: Mapping[SubmittedFile, FileVersion],
+    ) -> tuple[Doubt | None, list[str]]:
         """Add a launch to the history.
 
         Return a doubt if its work queue has done values from other versions, and the paths that did not answer.
@@ -363,7 +363,7 @@ class SubmittedFiles:
             data.add_grown(grown)
             self._save(row.id)
 
-    def warning_about(self, launch: Launch) -> _WarningFound | None:
+    def warning_about(self, launch: Launch) -> WarningFound | None:
         """Warn a new worker of the paths that have grown, since one may be a model with a new checkpoint."""
         record, current = self._records.get(launch.attempt.workflow), self._state.current(launch.attempt)
         if record is None or current is None or launch.report_only:
@@ -376,7 +376,7 @@ class SubmittedFiles:
             f"{some(sorted(data.grown))} changed while a worker ran; unless it is an output, the results can mix two "
             f"versions of it, so start over with `ffd retry {live.handle}/{launch.attempt.task}` once the run has ended"
         )
-        return _WarningFound(launch.attempt, "grown paths", text)
+        return WarningFound(launch.attempt, "grown paths", text)
 
     async def retry_warnings(self, row: Workflow, spec: Spec, again: Container[str]) -> tuple[str, ...]:
         """Say which text of an edited job script a retry of the tasks `again` would submit."""
@@ -454,7 +454,7 @@ def _edited_job_scripts(row: Workflow, tasks: tuple[Task, ...], record: Record) 
     named = NamedFiles(tasks, row.params, row.base_dir).search()
     since_ms = row.accepted_at_ms if row.round == 1 else row.started_at_ms
 
-    def is_edited(file: _SubmittedFile) -> bool:
+    def is_edited(file: SubmittedFile) -> bool:
         if recorded := record.files.get(file.path):
             return version_of(recorded).differs_from(version_of(file))
         return file.modified_ns // 1_000_000 > since_ms
@@ -473,13 +473,13 @@ def _read_record(spec: Spec, named: NamedFiles) -> Record:
     return record
 
 
-def _with_job_script(launch: Launch, files: Iterable[_SubmittedFile]) -> tuple[_SubmittedFile, ...]:
+def _with_job_script(launch: Launch, files: Iterable[SubmittedFile]) -> tuple[SubmittedFile, ...]:
     """Give the script of an `sbatch` task its stored text, unless the record has kept one."""
     text = launch.submitted.job_script if launch.submitted else b""
     return tuple(replace(file, content=file.content or text) if file.script_index >= 0 else file for file in files)
 
 
-def _files_of(launch: Launch, record: Record) -> tuple[_SubmittedFile, ...]:
+def _files_of(launch: Launch, record: Record) -> tuple[SubmittedFile, ...]:
     """Return the recorded files that a launch uses, named relative to its directory."""
     is_first = launch.attempt == record.first_attempt
     files = dict(_used_files(record, launch_words(launch), launch.base_dir, launch.workdir, is_first))
@@ -494,11 +494,11 @@ def _files_of(launch: Launch, record: Record) -> tuple[_SubmittedFile, ...]:
 @lru_cache(REMEMBERED_COUNT)
 def _used_files(
     record: Record, words: tuple[Word, ...], base_dir: str, workdir: str, is_first: bool
-) -> dict[str, _SubmittedFile]:
+) -> dict[str, SubmittedFile]:
     """Return the recorded files that `words` lead to, by path. `is_first` is true for the run's first launch."""
     directory = join_path(base_dir, workdir)
 
-    def find(name: str) -> _SubmittedFile | None:
+    def find(name: str) -> SubmittedFile | None:
         return record.files.get(join_path(base_dir, name))
 
     paths = []

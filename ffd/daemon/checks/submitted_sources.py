@@ -26,8 +26,8 @@ from msgspec.structs import replace
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import CODE_SUFFIXES, join_path
-from ffd.core.effects import Launch, _Submitted, _SubmittedFile
-from ffd.core.model import AttemptId, Workflow, _Doubt
+from ffd.core.effects import Launch, Submitted, SubmittedFile
+from ffd.core.model import AttemptId, Doubt, Workflow
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
@@ -119,7 +119,7 @@ class SubmittedSources:
     # ------------------------------------------------------------------------------------------------------ submission
 
     async def read(
-        self, spec: Spec, base_dir: str, named: Iterable[_SubmittedFile], received_ms: float
+        self, spec: Spec, base_dir: str, named: Iterable[SubmittedFile], received_ms: float
     ) -> tuple[Submission | None, list[str]]:
         """Store the source files below `base_dir` and the `named` ones. Also return the paths that did not answer.
 
@@ -210,7 +210,7 @@ class SubmittedSources:
     # ---------------------------------------------------------------------------------------------------------- launch
 
     async def prepare(
-        self, launch: Launch, named: Sequence[_SubmittedFile], are_named_unchanged: bool, read: SharedRead
+        self, launch: Launch, named: Sequence[SubmittedFile], are_named_unchanged: bool, read: SharedRead
     ) -> tuple[Launch, list[str]]:
         """Return a launch that uses the submitted text, and the paths that did not answer.
 
@@ -225,7 +225,7 @@ class SubmittedSources:
         if not run.entry.first_launch_at_ns and len(live.tasks) > 1:
             run.entry.first_launch_at_ns = self._now_ns()
             self._save(attempt.workflow, run.entry)
-        submitted = _Submitted(
+        submitted = Submitted(
             store=self._store.path,
             packs=tuple(run.stored.packs),
             stored_at_ns=view.stored_at_ns,
@@ -248,7 +248,7 @@ class SubmittedSources:
             self._save(attempt.workflow, run.entry)
         return prepared or launch, unread
 
-    def _compare(self, run: _Run, view: TaskView, launch: Launch, named: Sequence[_SubmittedFile]) -> Launch:
+    def _compare(self, run: _Run, view: TaskView, launch: Launch, named: Sequence[SubmittedFile]) -> Launch:
         written = [key_of(visit(path)) for path in written_sources(launch, named, run.stored.text)]
         run.written[launch.attempt] = written
         if launch.report_only:
@@ -261,7 +261,7 @@ class SubmittedSources:
             run.compared_until_ms = ended_ms + max(SHARED_FACTOR * (ended_ms - started_ms), MIN_SHARED_MS)
         return EditedLaunch(launch, view, named, run.differing, run.entry.copies).launch
 
-    async def mixed_versions_doubt(self, attempt: AttemptId, named: Sequence[_SubmittedFile]) -> _Doubt | None:
+    async def mixed_versions_doubt(self, attempt: AttemptId, named: Sequence[SubmittedFile]) -> Doubt | None:
         """Return a doubt if a restart or a retry gave a running fan-out other code than its finished items had."""
         live = self._state.workflows.get(attempt.workflow)
         run = self._runs.get(attempt.workflow)

@@ -28,7 +28,7 @@ VERSIONS_COUNT = 100  # of one directory; code comes first
 
 
 class Version(NamedTuple):
-    """A line of `_ArtifactDirectory.versions`."""
+    """A line of `ArtifactDirectory.versions`."""
 
     watched_path: str
     tag: str
@@ -54,7 +54,7 @@ class UsedVersions:
         self._found: dict[tuple[str, Word], list[Version]] = {}
 
     def lines(self, words: Iterable[Word], workdir: str, directory: str) -> str:
-        """Return `_ArtifactDirectory.versions` for the commands that fill `directory`. This blocks."""
+        """Return `ArtifactDirectory.versions` for the commands that fill `directory`. This blocks."""
         workdir = join_path(self._base_dir, workdir)
         found: set[Version] = set()
         for word in words:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ffd._portable.program_files import has_name
 from ffd.core.cache.reads import upstream_names
 from ffd.core.model import AttemptId
-from ffd.core.reports import _ChangedReads
+from ffd.core.reports import ChangedReads
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks.intermediate_files import changes_by_task, dependents_digest
@@ -179,7 +179,7 @@ class WriteChecks:
 
     async def changes(
         self, live: LiveWorkflow, task: str, texts: Mapping[int, str]
-    ) -> tuple[dict[int, _ChangedReads], dict[int, list[str]]]:
+    ) -> tuple[dict[int, ChangedReads], dict[int, list[str]]]:
         """Compare the encoded notes of a task's cached results with the present files.
 
         Return, by item, the changes and the used-up outputs, which matter only if a task that needs them runs.
@@ -196,7 +196,7 @@ class WriteChecks:
             if paths := sorted(files.used_up.intersection(note.written)):
                 used_up[item] = paths
             self._watch_outputs(live, task, {path: text for path, text in note.written.items() if path not in paths})
-        return found or dict.fromkeys(notes, _ChangedReads(unchecked=tuple(unread))), used_up
+        return found or dict.fromkeys(notes, ChangedReads(unchecked=tuple(unread))), used_up
 
     def _watch(self, workflow: int, task: str, notes: Iterable[Note]) -> None:
         for directory in (directory for note in notes for directory in note.data):

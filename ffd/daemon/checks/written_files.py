@@ -33,7 +33,7 @@ from msgspec.structs import replace
 from ffd._portable.command_words import join_path, parse_command
 from ffd._portable.logs_and_caches import is_log_or_cache, may_be_result
 from ffd._portable.program_files import has_name
-from ffd.core.reports import _ChangedReads
+from ffd.core.reports import ChangedReads
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.daemon.checks.write_records import SeenFile, WriteRecords
 from ffd.host import read_recorder as recorder
@@ -227,7 +227,7 @@ class WrittenFiles:
 
     # -------------------------------------------------------------------------------------------------- before a hit
 
-    def changes(self, notes: Mapping[int, Note], dependents_digest: str) -> dict[int, _ChangedReads]:
+    def changes(self, notes: Mapping[int, Note], dependents_digest: str) -> dict[int, ChangedReads]:
         """Compare the notes of cached results, by item, with the present files.
 
         An output may stay used up if the run that did so had the same `dependents_digest`, which may be "".
@@ -256,7 +256,7 @@ class WrittenFiles:
                     continue  # It may have held only old outputs.
                 except OSError:
                     data[directory] = None
-            found[item] = _ChangedReads(
+            found[item] = ChangedReads(
                 changed=tuple(path for path in data if data[path] in ("changed", "gone")),
                 unchecked=tuple(path for path, verdict in (data | outputs).items() if verdict is None),
                 gone=tuple(path for path in data if data[path] == "gone"),

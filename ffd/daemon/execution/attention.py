@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ffd.core.model import AttemptId, Item
 from ffd.core.packed_env import metrics_fields
-from ffd.core.reports import _AttentionChecked, _StepSeen
+from ffd.core.reports import AttentionChecked, StepSeen
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.workflow import attention as rules
@@ -50,7 +50,7 @@ class AttentionMonitor:
         if _counts_lines(task):
             first_step = rules.STEP_NOT_COMPARABLE
         if is_new_first_step(item, first_step):
-            await self._inbox.report([_StepSeen(attempt, first_step)])
+            await self._inbox.report([StepSeen(attempt, first_step)])
 
     async def observe_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
         from ffd.core.handlers.attention import pauses_on_nan  # see slow_imports
@@ -69,10 +69,10 @@ class AttentionMonitor:
         name = watch.diverged_metric()
         if name is None:
             if known is not None and watch.is_finite(known.metric):
-                await self._inbox.report([_AttentionChecked(attempt, "nan", None)])
+                await self._inbox.report([AttentionChecked(attempt, "nan", None)])
         elif known is None or pauses_on_nan(live, attempt.task, item):
             warning = rules.nan_warning(name, watch.metrics[name].nan_step)
-            await self._inbox.report([_AttentionChecked(attempt, "nan", warning)])
+            await self._inbox.report([AttentionChecked(attempt, "nan", warning)])
 
     async def run(self) -> None:
         """Look for stalls every minute, until cancelled."""
@@ -83,7 +83,7 @@ class AttentionMonitor:
                     await self._inbox.report(list(self._check_stalls(live)))
                 await anyio.lowlevel.checkpoint()
 
-    def _check_stalls(self, live: LiveWorkflow) -> Iterator[_AttentionChecked]:
+    def _check_stalls(self, live: LiveWorkflow) -> Iterator[AttentionChecked]:
         from ffd.views.explain.recovery import hold_of, preemption_advice  # see slow_imports
 
         for name, task in live.tasks.items():
@@ -101,11 +101,9 @@ class AttentionMonitor:
                         hold = hold_of(self._state, live, name, number)
                         if advice := preemption_advice(self._state, hold, self._clock.wall_ms()):
                             warning = replace(warning, text=f"{warning.text}; {advice}")
-                        yield _AttentionChecked(
-                            AttemptId(live.row.id, name, number, item.number), warning.kind, warning
-                        )
+                        yield AttentionChecked(AttemptId(live.row.id, name, number, item.number), warning.kind, warning)
 
-    def _check_running(self, task: Task, attempt: AttemptId, item: Item) -> Iterator[_AttentionChecked]:
+    def _check_running(self, task: Task, attempt: AttemptId, item: Item) -> Iterator[AttentionChecked]:
         now_ms = self._clock.wall_ms()
         liveness = self._ephemeral.liveness(attempt)
         step = self._ephemeral.metrics(attempt).get("step")
@@ -113,11 +111,11 @@ class AttentionMonitor:
             step = -1
         if stall := item._attention_of("no_progress"):
             if rules.has_recovered(item, stall, step, now_ms):
-                yield _AttentionChecked(attempt, stall.kind, None)
+                yield AttentionChecked(attempt, stall.kind, None)
         elif not liveness.phases and not self.is_unheard(attempt):  # In a phase, the program has already ended.
             stepped_at_ms = max(liveness.stepped_at_ms, self._started_at_ms)
             if warning := rules.hang_warning(task, item, step, stepped_at_ms, now_ms):
-                yield _AttentionChecked(attempt, warning.kind, warning)
+                yield AttentionChecked(attempt, warning.kind, warning)
 
 
 def _counts_lines(task: Task) -> bool:

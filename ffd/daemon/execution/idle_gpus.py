@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ffd.core.model import AttemptId
-from ffd.core.reports import _GpusIdle
+from ffd.core.reports import GpusIdle
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
 from ffd.daemon.dependencies import Dependencies
@@ -173,7 +173,7 @@ class IdleGpus:
                     await self._warn(runtime, attempt)
                     tracked.warned_at_ms = clock.monotonic_ms()
                 elif self.stops_in_ms(attempt) == 0:
-                    await inbox.report([_GpusIdle(attempt, stop_after_ms)])
+                    await inbox.report([GpusIdle(attempt, stop_after_ms)])
 
     async def _warn(self, runtime: Runtime, attempt: AttemptId) -> None:
         """Add the warning to the log of the attempt's first running replica, preferably one that is not a service."""

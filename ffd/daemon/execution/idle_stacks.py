@@ -18,7 +18,7 @@ from ffd.core.effects import Stop
 from ffd.core.hangs.stack_rule import RankStack, judge_stacks
 from ffd.core.hangs.verdicts import judged_replicas, only_verdict, ranks_text, undecided
 from ffd.core.model import AttemptId, Hang
-from ffd.core.reports import AnyReport, _StacksJudged
+from ffd.core.reports import AnyReport, StacksJudged
 from ffd.core.spec import Gang
 from ffd.core.state.apply import State
 from ffd.daemon.dependencies import Dependencies
@@ -138,7 +138,7 @@ class IdleStacks:
             left = [replica for replica in range(len(nodes)) if replica not in running.exited]
             verdict = undecided(finding, left, len(nodes))
         if verdict is not None and attempt in self._held and self._report is not None:
-            await self._report([_StacksJudged(attempt, verdict)])
+            await self._report([StacksJudged(attempt, verdict)])
         note = text.encode()[-NOTE_BYTES:].decode(errors="ignore")
         reason = running.stop_cause.reason if running.stop_cause else ""
         rule = RULES.get(reason, "timeout.idle")

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ffd.core.effects import Launch
 from ffd.core.key_variables import submitter_keys, submitter_reference
 from ffd.core.model import AttemptId
-from ffd.core.reports import _PersonalSecretsFound
+from ffd.core.reports import PersonalSecretsFound
 from ffd.core.state.apply import State
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.write_path.inbox import Inbox
@@ -75,5 +75,5 @@ class LaunchSecrets:
         row = live.row
         personal = await stored.personal_names(self._records, row.project, names, row.by)
         if not set(personal) <= set(row.personal_secrets):
-            await self._inbox.tell(_PersonalSecretsFound(row.id, personal))
+            await self._inbox.tell(PersonalSecretsFound(row.id, personal))
         return await stored.find_preferring(self._records, row.project, names, row.by, row.personal_secrets)

@@ -28,9 +28,9 @@ from msgspec.structs import replace
 
 from ffd.core.commands import Accepted, Answer, AnyCommand, Done, Retry, Submit
 from ffd.core.effects import Launch
-from ffd.core.model import AttemptId, Workflow, _Doubt
+from ffd.core.model import AttemptId, Doubt, Workflow
 from ffd.core.packed_env import inherits_env
-from ffd.core.reports import _WarningFound
+from ffd.core.reports import WarningFound
 from ffd.core.spec import Spec, Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
@@ -262,7 +262,7 @@ class SubmitterEnvs:
         others = {name: value for name, value in self._own_variables().items() if name not in BASIC_VARIABLES}
         return replace(launch, submitter_env=SecretValues({**others, **basic}))
 
-    def warning_about(self, launch: Launch) -> _WarningFound | None:
+    def warning_about(self, launch: Launch) -> WarningFound | None:
         """Return a warning if a task that a lasting daemon left behind inherits other values than it would have."""
         attempt = launch.attempt
         if attempt.workflow not in self._deps.lasting_variables or launch.inheritance != "all":
@@ -278,9 +278,9 @@ class SubmitterEnvs:
             "it inherits the variables of a temporary daemon; if that matters, start your last daemon again and retry "
             f"this task. The two differ in {names}"
         )
-        return _WarningFound(attempt, "inherited variables", text)
+        return WarningFound(attempt, "inherited variables", text)
 
-    def doubt_about(self, launch: Launch) -> _Doubt | None:
+    def doubt_about(self, launch: Launch) -> Doubt | None:
         """Return a doubt if a retry runs the task without variables that the run had. `add_to` must come first.
 
         A changed or new variable gets only the retry's warning, because that is a common way to repair a run.

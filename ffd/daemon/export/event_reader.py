@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import anyio.lowlevel
 
-from ffd.core.events import _project_of, subject_of
+from ffd.core.events import project_of, subject_of
 from ffd.core.pages import PublicEvent
 from ffd.daemon.queries.publisher import LAST, Position
 from ffd.daemon.queries.ref_resolver import RefResolver
@@ -80,7 +80,7 @@ class EventReader:
                 is_selected = selection.has_project(project) and not is_deleted
                 for index, stored in enumerate(entry.events, entry.index):
                     if not its_workflow:
-                        project = _project_of(stored)
+                        project = project_of(stored)
                         is_selected = selection.has_project(project)
                     if is_selected and type(stored) in selection.classes:
                         event = public_event(entry.number, index, entry.at_ms, stored, project, handle, by)

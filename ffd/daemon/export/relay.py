@@ -25,7 +25,7 @@ from ffd.errors import Refusal, Unavailable
 from ffd.plugins.interfaces.records import Changes, Records
 from ffd.plugins.ports import Batch, ListQuery
 from ffd.plugins.support.export_settings import NOTICES_KIND, ExportSettings
-from ffd.protocol.export_shapes import SinkStatus, _NoticeSink
+from ffd.protocol.export_shapes import NoticeSink, SinkStatus
 
 SAVE_INTERVAL_MS = 1_000.0  # after a crash, a sink may receive the events of this period again
 FLUSH_S = 3.0  # how long a stopping daemon keeps sending
@@ -134,9 +134,9 @@ class Relay:
     def statuses(self) -> list[SinkStatus]:
         return [self._status(feed) for feed in self._feeds.values()]
 
-    def _notice_sinks(self, user: str) -> list[_NoticeSink]:
+    def _notice_sinks(self, user: str) -> list[NoticeSink]:
         return [
-            _NoticeSink(feed.settings, feed.is_failing, feed.paced.next_at_ms(user) if feed.paced else 0)
+            NoticeSink(feed.settings, feed.is_failing, feed.paced.next_at_ms(user) if feed.paced else 0)
             for feed in self._feeds.values()
             if feed.settings.kind == NOTICES_KIND
         ]

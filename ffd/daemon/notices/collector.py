@@ -19,8 +19,8 @@ from ffd.daemon.notices.outbox import HOUR_MS, MINUTE_MS, News, Outbox
 from ffd.display import terminal
 from ffd.errors import Refusal
 from ffd.plugins.event_sink import Message
-from ffd.protocol.notice_shapes import _NOTIFY_LABEL
-from ffd.protocol.shapes import _SCHEDULE_LABEL, _SHELL_LABEL
+from ffd.protocol.notice_shapes import NOTIFY_LABEL
+from ffd.protocol.shapes import SCHEDULE_LABEL, SHELL_LABEL
 
 LONG_MS = 5 * MINUTE_MS  # Nobody needs a message after a shorter wait.
 REPEAT_MS = 12 * HOUR_MS  # A problem of a run or schedule is reported again after this long.
@@ -168,9 +168,9 @@ class Collector:
 
     async def _facts(self, event: PublicEvent) -> RunFacts:
         workflow = event.workflow_id
-        if event.type == "workflow.accepted" and _SCHEDULE_LABEL not in (labels := event.data["labels"]):
-            label, by = labels.get(_NOTIFY_LABEL), event.data["by"]
-            return RunFacts(workflow, event.project, by, event.at_ms, label, is_shell=_SHELL_LABEL in labels)
+        if event.type == "workflow.accepted" and SCHEDULE_LABEL not in (labels := event.data["labels"]):
+            label, by = labels.get(NOTIFY_LABEL), event.data["by"]
+            return RunFacts(workflow, event.project, by, event.at_ms, label, is_shell=SHELL_LABEL in labels)
         if workflow in self._runs and event.type not in RETRIES:
             return self._runs[workflow]
         row = await self._term.reads.read(workflow, lambda state: state.workflows[workflow].row)

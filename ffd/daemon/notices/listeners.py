@@ -9,8 +9,8 @@ import msgspec
 
 from ffd.api.operations.notices import Wishes, decode_record
 from ffd.core.model import Workflow
-from ffd.protocol.notice_shapes import _NOTIFY_LABEL, _label_kinds
-from ffd.protocol.shapes import _SCHEDULE_LABEL, _SHELL_LABEL
+from ffd.protocol.notice_shapes import NOTIFY_LABEL, label_kinds
+from ffd.protocol.shapes import SCHEDULE_LABEL, SHELL_LABEL
 
 
 class RunFacts(msgspec.Struct):
@@ -40,11 +40,11 @@ class RunFacts(msgspec.Struct):
 
     @classmethod
     def of_row(cls, row: Workflow) -> RunFacts:
-        is_scheduled = bool(row.scheduled_at) and _SCHEDULE_LABEL in row.labels  # A repeat keeps only the time.
-        label = row.labels.get(_NOTIFY_LABEL)
+        is_scheduled = bool(row.scheduled_at) and SCHEDULE_LABEL in row.labels  # A repeat keeps only the time.
+        label = row.labels.get(NOTIFY_LABEL)
         run = cls(row.id, row.project, row.by, row.accepted_at_ms, label, row.retried_by, is_scheduled, True)
         run.retried_at_ms = row.started_at_ms if row.round > 1 else 0
-        run.is_shell = _SHELL_LABEL in row.labels
+        run.is_shell = SHELL_LABEL in row.labels
         return run
 
 
@@ -92,7 +92,7 @@ class Listeners:
                 kinds = tuple(kind for kind in stored.mine if kind == "problem" or not run.is_scheduled)
                 wishes[user] = Wish(kinds, is_explicit=False)
         if run.label is not None:
-            wishes[run.by] = Wish(_label_kinds(run.label), is_explicit=True)
+            wishes[run.by] = Wish(label_kinds(run.label), is_explicit=True)
         for user, kinds in self._by_run.get(run.id, {}).items():
             wishes[user] = Wish(kinds, is_explicit=True)
         return {user: wish for user, wish in wishes.items() if wish.kinds}

@@ -15,7 +15,7 @@ from itertools import islice
 
 import msgspec
 
-from ffd.core import storage_format as _storage_format
+from ffd.core import storage_format
 from ffd.core.events import AnyEvent
 from ffd.core.model import Listing, Rows
 from ffd.errors import PluginError
@@ -74,7 +74,7 @@ class ArchivedWorkflow(Versions, frozen=True):
 
 
 def encode(listing: Listing, rows: Rows, entries: Sequence[Entry], database: str = "") -> bytes:
-    workflow = ArchivedWorkflow(FORMAT, _storage_format.FORMAT, listing, rows, list(entries), database)
+    workflow = ArchivedWorkflow(FORMAT, storage_format.FORMAT, listing, rows, list(entries), database)
     return gzip.compress(msgspec.msgpack.encode(workflow), COMPRESSION_LEVEL, mtime=0)
 
 
@@ -99,7 +99,7 @@ def decode(key: str, stored: bytes) -> tuple[ArchivedWorkflow, int]:
     try:
         packed = gzip.decompress(stored)
         versions = msgspec.msgpack.decode(packed, type=Versions)
-        if versions.format > FORMAT or versions.storage_format > _storage_format.FORMAT:
+        if versions.format > FORMAT or versions.storage_format > storage_format.FORMAT:
             raise PluginError(f"the archived workflow {key} was written by a newer ffd", hint="run the newer version")
         return msgspec.msgpack.decode(packed, type=ArchivedWorkflow), len(packed)
     except (OSError, EOFError, zlib.error, msgspec.DecodeError) as error:

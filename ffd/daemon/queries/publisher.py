@@ -382,7 +382,7 @@ class Publisher:
                 if isinstance(event, UNPUBLISHED):
                     continue
                 workflow = ev.subject_of(event).workflow
-                owner = owners.get(workflow) if workflow else NO_OWNER._replace(project=ev._project_of(event))
+                owner = owners.get(workflow) if workflow else NO_OWNER._replace(project=ev.project_of(event))
                 if owner is None:
                     owner = owners[workflow] = await self._names.owner(workflow)
                 converted = convert(commit, index, event, owner)
@@ -424,7 +424,7 @@ class Publisher:
 
 def _with_own_project_in(scope: Scope, events: Iterable[Numbered]) -> list[Numbered]:
     """Select those events without a workflow that belong to one of the scope's projects."""
-    return [numbered for numbered in events if scope.holds(ev._project_of(numbered[1]))]
+    return [numbered for numbered in events if scope.holds(ev.project_of(numbered[1]))]
 
 
 async def _group_into_pages(commits: AsyncIterator[Commit]) -> AsyncIterator[list[Commit]]:

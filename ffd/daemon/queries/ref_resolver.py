@@ -30,7 +30,7 @@ from ffd.daemon.write_path.run_numbers import RunNumbers
 from ffd.errors import Refusal
 from ffd.plugins.interfaces.records import Records
 from ffd.plugins.ports import ListQuery, WorkflowHistory, is_within
-from ffd.protocol import notes as _notes
+from ffd.protocol import notes
 
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
 MAX_SINGLE_PROJECTS = 16  # up to this many projects are searched one by one, which an index answers without a scan
@@ -414,7 +414,7 @@ def _candidate(listing: Listing) -> Candidate:
 
 def _note_owner(text: str, owner: Owner, user: str) -> None:
     whose = "is yours" if owner.by == user else f"belongs to {owner.by}"
-    _notes.add(f"{text} means {owner.handle}, which {whose}")
+    notes.add(f"{text} means {owner.handle}, which {whose}")
 
 
 def _not_own(text: str, newest: Listing) -> Refusal:

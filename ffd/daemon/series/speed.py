@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from ffd.core.model import AttemptId
 from ffd.core.pages import ItemPage
-from ffd.core.reports import _AttentionChecked
+from ffd.core.reports import AttentionChecked
 from ffd.core.row_parts.item_progress import Attention
 from ffd.core.state.apply import State
 from ffd.core.text import some, step_time_text
@@ -145,7 +145,7 @@ class SpeedMonitor:
 
         if warning := item._attention_of(KIND):
             if await self._has_ended(warning, attempt, restart, times, compared):
-                await self._inbox.report([_AttentionChecked(attempt, KIND, None)])
+                await self._inbox.report([AttentionChecked(attempt, KIND, None)])
         elif compared and min(compared.step_s, times.step_s) > SLOWER_FACTOR * compared.earlier_step_s:
             await self._warn(attempt, restart, compared)
         if is_last_comparison:
@@ -203,7 +203,7 @@ class SpeedMonitor:
         else:
             text += ", on the same nodes"
         warning = Attention(KIND, text, earlier_attempt=restart.earlier_attempt, earlier_step_s=compared.earlier_step_s)
-        await self._inbox.report([_AttentionChecked(attempt, KIND, warning)])
+        await self._inbox.report([AttentionChecked(attempt, KIND, warning)])
 
     async def _history(self, attempt: AttemptId) -> Histories:
         """Read the event log once for all items of a task in this round, because a whole sweep can be restarted."""

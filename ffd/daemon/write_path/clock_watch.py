@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ffd.core.reports import _ClockStepped, _TermBegan
+from ffd.core.reports import ClockStepped, TermBegan
 from ffd.core.state.apply import State
 from ffd.daemon.clock import Clock
 from ffd.daemon.write_path.inbox import Entry, Inbox
@@ -35,7 +35,7 @@ class ClockWatch:
         """Return the inputs that begin a term. `stored` is the value of `ALIVE_RECORD`."""
         alive_at_ms = int(stored) if stored and stored.isdigit() else 0
         now_ms = self._clock.wall_ms()
-        entries = [Entry(_TermBegan(alive_at_ms), None)]
+        entries = [Entry(TermBegan(alive_at_ms), None)]
         if now_ms < alive_at_ms - MIN_STEP_MS:  # The clock was set back by at least this much.
             entries.append(_step_entry(now_ms - alive_at_ms, now_ms))
         return entries
@@ -77,7 +77,7 @@ class ClockWatch:
 
 def _step_entry(by_ms: int, now_ms: int) -> Entry:
     """Build a step's report. Its commit also renews the record, so that no later leader repeats the step."""
-    return Entry(_ClockStepped(by_ms), None, lambda answer: _record(now_ms))
+    return Entry(ClockStepped(by_ms), None, lambda answer: _record(now_ms))
 
 
 def _record(now_ms: int) -> Changes:

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from ffd.core.events import ItemAdmitted, NumbersSkipped, WorkflowAccepted
 from ffd.core.model import AttemptId
-from ffd.core.reports import RecordsQueued, _CommitsLost
+from ffd.core.reports import CommitsLost, RecordsQueued
 from ffd.core.state.apply import State
 from ffd.daemon.clock import Entropy
 from ffd.daemon.dependencies import Dependencies
@@ -286,7 +286,7 @@ class Restores:
         self.first_commit = first_commit_after(self._deps.store, head, lost, self._deps.clock.wall_ms())
         self.lineage.gaps = (*self.lineage.gaps, (head, self.first_commit))[-MAX_GAPS_COUNT:]
 
-    def _begin_after(self, loss: Loss, head: int, held: Sequence[AttemptId], store_id: str) -> _CommitsLost:
+    def _begin_after(self, loss: Loss, head: int, held: Sequence[AttemptId], store_id: str) -> CommitsLost:
         deps, lineage, known = self._deps, self.lineage, self._mark
         self._skip_commits(head, loss.commit)
         lineage.pending = None
@@ -297,7 +297,7 @@ class Restores:
             lineage.reindex = self._predecessor or "all"
         description = "; ".join(loss.describe())
         deps.log.warning("the database has lost commits; continuing with new IDs", lost=description)
-        return _CommitsLost(
+        return CommitsLost(
             tuple(held) if self._predecessor is None else (),  # its attempts can have the same IDs as this database's
             max(known.next_workflow, *[attempt.workflow + 1 for attempt in held], 0),
             max(known.run_number, loss.run_number),

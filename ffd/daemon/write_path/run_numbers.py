@@ -12,7 +12,7 @@ import msgspec
 
 from ffd.core.commands import Answer, Submit
 from ffd.core.handlers.run_numbers import OUTDATED_FIELD
-from ffd.core.reports import _NamesFound, _TooManyNames
+from ffd.core.reports import NamesFound, TooManyNames
 from ffd.core.state.apply import State
 from ffd.daemon.clock import Clock
 from ffd.daemon.write_path.commits import Commits
@@ -69,7 +69,7 @@ class RunNumbers:
                 for (project, name), number in numbers.items()
             }
             try:
-                return await self._inbox.tell(_NamesFound(highest, unload_count))
+                return await self._inbox.tell(NamesFound(highest, unload_count))
             except Refusal as refusal:
                 if refusal.field != OUTDATED_FIELD:
                     raise
@@ -92,5 +92,5 @@ class RunNumbers:
         while True:
             unload_count = state.unload_count
             if len(state.numbers) >= KEPT_COUNT + UNLOAD_COUNT:
-                await self._inbox.tell(_TooManyNames(UNLOAD_COUNT))
+                await self._inbox.tell(TooManyNames(UNLOAD_COUNT))
             await clock.sleep_ms(PAUSE_MS if state.unload_count > unload_count else EVERY_MS)

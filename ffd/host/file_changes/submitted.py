@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from ffd.core.effects import _SubmittedFile
-from ffd.core.model import _Doubt
+from ffd.core.effects import SubmittedFile
+from ffd.core.model import Doubt
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
 from ffd.host.file_changes.sources import file_version, known_version
@@ -17,7 +17,7 @@ from ffd.host.file_changes.versions import FileVersion
 HASHED_BYTES = 4 << 20  # Slurm's default limit for a script. A larger file is compared by its size and time.
 
 
-def read_submitted(path: str) -> _SubmittedFile | None:
+def read_submitted(path: str) -> SubmittedFile | None:
     """Return a file, with its content unless it is too large. Return None if it is not a readable, regular file."""
     content = b""
     try:
@@ -28,20 +28,20 @@ def read_submitted(path: str) -> _SubmittedFile | None:
                 content = file.read(HASHED_BYTES)
     except (OSError, ValueError):
         return None
-    return _SubmittedFile(path, version.size, version.modified_ns, version.sha256, content.startswith(b"#!"), content)
+    return SubmittedFile(path, version.size, version.modified_ns, version.sha256, content.startswith(b"#!"), content)
 
 
-def version_of(file: _SubmittedFile) -> FileVersion:
+def version_of(file: SubmittedFile) -> FileVersion:
     return FileVersion(file.size, file.modified_ns, file.digest)
 
 
-def is_unchanged(file: _SubmittedFile) -> bool:
+def is_unchanged(file: SubmittedFile) -> bool:
     """Return whether the file's status proves that it has the recorded content. This reads nothing."""
     version = known_version(file.path)
     return version is not None and not version_of(file).differs_from(version)
 
 
-def find_edits(files: Iterable[_SubmittedFile], until_ms: int) -> dict[_SubmittedFile, FileVersion]:
+def find_edits(files: Iterable[SubmittedFile], until_ms: int) -> dict[SubmittedFile, FileVersion]:
     """Return the current version of each file whose content is no longer the recorded one.
 
     Ignore a file that is gone, or whose last change came after `until_ms` or its own `until_ms`.
@@ -58,11 +58,11 @@ def find_edits(files: Iterable[_SubmittedFile], until_ms: int) -> dict[_Submitte
     return edits
 
 
-def edited_names(files: Iterable[_SubmittedFile], until_ms: int) -> list[str]:
+def edited_names(files: Iterable[SubmittedFile], until_ms: int) -> list[str]:
     return [file.name or file.path for file in find_edits(files, until_ms)]
 
 
-def doubt_about_edits(names: Sequence[str]) -> _Doubt | None:
+def doubt_about_edits(names: Sequence[str]) -> Doubt | None:
     if not names:
         return None
     text = f"{some(names)} changed after submission, and the task got the new content; to run a copy, use `--code .`"

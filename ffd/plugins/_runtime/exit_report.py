@@ -12,7 +12,7 @@ import msgspec
 
 from ffd._portable.non_finite import NULL_WARNING_KEY, with_nulls
 from ffd.core.causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
-from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _ChangedInputs, _Doubt
+from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, ChangedInputs, Doubt
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.host.read_recorder import LOG_BYTES
 from ffd.plugins._runtime import recorded_reads, submitted_hook
@@ -59,9 +59,9 @@ class Outputs(msgspec.Struct, frozen=True):
     lacks: str = ""
     kind: str = ""
     warnings: dict[str, str] = {}
-    doubts: tuple[_Doubt, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
     lost_input: str | None = None
-    changed_inputs: _ChangedInputs | None = None
+    changed_inputs: ChangedInputs | None = None
 
     @property
     def failure_kind(self) -> str:

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from ffd._portable.gang_variables import rendezvous_env
-from ffd.core.effects import Launch, _RoleLaunch
+from ffd.core.effects import Launch, RoleLaunch
 
 HEAD_LAUNCHERS = ("mpi", "ray")  # The first replica runs the program, and the others only lend it their resources.
 CACHED_LISTS_COUNT = 64  # Every replica of a gang needs the same lists, so those of the starting gangs are cached.
@@ -27,7 +27,7 @@ def replica_ranks(launch: Launch) -> range:
     return launch.role.ranks if launch.role else range(len(launch.places))
 
 
-def serving_ranks(role: _RoleLaunch) -> range:
+def serving_ranks(role: RoleLaunch) -> range:
     """Return the ranks on which a role's program runs, and therefore listens."""
     return role.ranks[:1] if role.launcher in HEAD_LAUNCHERS else role.ranks
 
@@ -80,7 +80,7 @@ def rendezvous_variables(launch: Launch, rank: int, hosts: Sequence[str], port: 
     )
 
 
-def service_plan(role: _RoleLaunch) -> dict[str, object]:
+def service_plan(role: RoleLaunch) -> dict[str, object]:
     """Return the task wrapper's instructions for a service (`ffd._runner.service_role.ServicePlan`)."""
     plan: dict[str, object] = {"restart_count": role.restart_count}
     if role.ready is not None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
 from ffd.core.effects import Launch
-from ffd.core.model import _Reads
+from ffd.core.model import Reads
 from ffd.core.reports import ReplicaExited
 from ffd.host import read_recorder as recorder
 from ffd.host.file_changes.versions import ListingVersion, decode_listing, encode_version
@@ -97,7 +97,7 @@ def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
     return replace(exited, reads=_versions(entries), writes=writes or None, imports=imports, artifact_warnings=warnings)
 
 
-def _versions(entries: list[tuple[str, str, str]]) -> _Reads:
+def _versions(entries: list[tuple[str, str, str]]) -> Reads:
     """Return the first version of each file and directory in a replica's log, except those that the replica wrote."""
     written = {name for kind, name, _ in entries if kind == recorder.WRITTEN}
     expected = {name: names for kind, name, names in entries if kind == recorder.EXPECTED}
@@ -106,7 +106,7 @@ def _versions(entries: list[tuple[str, str, str]]) -> _Reads:
         directory, name = os.path.split(path)
         own_names.setdefault(directory or ".", set()).add(name)
 
-    reads: _Reads = {}
+    reads: Reads = {}
     for kind, name, version in entries:
         if len(reads) == recorder.READS_COUNT:
             break

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from ffd._portable.command_words import CODE_SUFFIXES
-from ffd.core.effects import Launch, _Submitted, _SubmittedFile
+from ffd.core.effects import Launch, Submitted, SubmittedFile
 from ffd.core.reports import ReplicaExited
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
@@ -99,7 +99,7 @@ def _append(prefix: str, entries: Iterable[tuple[str, str]]) -> None:
         journal.write(os.fsencode("".join(f"{kind} {path}\0" for kind, path in entries)))
 
 
-def note_edits_in_queue(submitted: _Submitted, prefix: str, edited: Sequence[_SubmittedFile]) -> list[_SubmittedFile]:
+def note_edits_in_queue(submitted: Submitted, prefix: str, edited: Sequence[SubmittedFile]) -> list[SubmittedFile]:
     """Add the files that were edited while a job waited in Slurm's queue to its journal. Return the unsettled ones."""
     stored = texts.StoredSet(submitted.store, submitted.packs)
     view = texts.TaskView(stored, submitted.stored_at_ns, CODE_SUFFIXES, submitted.outputs, submitted.unobserved)

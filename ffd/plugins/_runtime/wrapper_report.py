@@ -11,7 +11,7 @@ import msgspec
 
 from ffd._portable import report_lines
 from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY
-from ffd.core.model import _ChangedInputs, _Doubt
+from ffd.core.model import ChangedInputs, Doubt
 from ffd.core.packed_env import metric_output_key
 from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
 from ffd.core.workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
@@ -133,9 +133,9 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
     rest: bytes
     kind: str = ""
     warnings: dict[str, str] = {}
-    doubts: tuple[_Doubt, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
     lost_input: str | None = None
-    changed_inputs: _ChangedInputs | None = None
+    changed_inputs: ChangedInputs | None = None
 
 
 def parse_artifacts(data: bytes) -> ParsedArtifacts:
@@ -144,9 +144,9 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
     values: dict[str, dict[str, Any]] = {}
     metrics: dict[str, str] = {}
     warnings: dict[str, str] = {}
-    doubts: list[_Doubt] = []
+    doubts: list[Doubt] = []
     unchanged: list[str] = []
-    changed_inputs: _ChangedInputs = {}
+    changed_inputs: ChangedInputs = {}
     lost_input: str | None = None
     error = warning = kind = ""
     for record in records:
@@ -165,7 +165,7 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
                     values[name][SHARED] = ended_count
             case report_lines.OldArtifact(name, True):
                 text = f"artifact {name} was made with other parameters or inputs, and the task did not change it"
-                doubts.append(_Doubt(ARTIFACT_IF_INPUTS_READ, text))
+                doubts.append(Doubt(ARTIFACT_IF_INPUTS_READ, text))
             case report_lines.OldArtifact(name):
                 unchanged.append(name)
             case report_lines.Metric(name, last_value):
@@ -182,7 +182,7 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
             case report_lines.DiscardedOutput(name, reason):
                 warnings[name] = f"output {name} was discarded: {reason}".replace(f": output {name} ", ": it ", 1)
             case report_lines.Doubt(doubt_kind, text):
-                doubts.append(_Doubt(doubt_kind, text))
+                doubts.append(Doubt(doubt_kind, text))
             case _:
                 assert_never(record)
 

@@ -16,7 +16,7 @@ import anyio.to_thread
 
 from ffd.core.effects import Artifact, Stop, Waiting
 from ffd.core.model import AttemptId
-from ffd.core.reports import _BatchPoolsReported
+from ffd.core.reports import BatchPoolsReported
 from ffd.core.spec import Volume
 from ffd.errors import Refusal, WrongSettings
 from ffd.plugins import checksums, ports, replica_access
@@ -30,7 +30,7 @@ Feature = TypeVar("Feature")
 class SupportsBatchSystem(Protocol):
     """A runtime that borrows its nodes from a batch system."""
 
-    def batch_pools(self) -> _BatchPoolsReported:
+    def batch_pools(self) -> BatchPoolsReported:
         """Return the pools, which the core must know before it accepts a workflow. `watch` reports later changes."""
 
     def attach(

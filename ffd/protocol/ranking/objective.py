@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ffd.core.metric_names import distinct_metrics, output_name
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 
 EXTREMES = {"_min": min, "_max": max}  # by the suffix of an output's name
 
@@ -26,10 +26,10 @@ class Objective(NamedTuple):
 
 def find_objective(labels: Mapping[str, str]) -> Objective | None:
     """Return the objective that the labels name. As in the daemon, `ffd-minimize` wins if there are both."""
-    task, _, output = labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, "")).partition(".")
+    task, _, output = labels.get(MINIMIZE_LABEL, labels.get(MAXIMIZE_LABEL, "")).partition(".")
     if not output:
         return None
-    return Objective(task, output, is_maximized=_MINIMIZE_LABEL not in labels)
+    return Objective(task, output, is_maximized=MINIMIZE_LABEL not in labels)
 
 
 def source_metric(output: str, metrics: Mapping[str, object]) -> str:

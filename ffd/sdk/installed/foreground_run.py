@@ -18,8 +18,8 @@ from typing import Any
 from ffd._portable.contexts import Config, Value
 from ffd.sdk.calls import Calls
 from ffd.sdk.installed import child_process
-from ffd.sdk.run_calls import Source, _file_fields
-from ffd.sdk.thread import _SIGNAL_CHECK_S
+from ffd.sdk.run_calls import Source, file_fields
+from ffd.sdk.thread import SIGNAL_CHECK_S
 
 READ_BYTES = 1 << 16
 
@@ -31,7 +31,7 @@ def run_to_end(
 
     Return the configuration that leads to the run, which a Slurm daemon may have changed, and the run's ID and handle.
     """
-    request = _file_fields(source, params, code)
+    request = file_fields(source, params, code)
     doubt = source._doubt(request["source"], code) if hasattr(source, "_doubt") else ""
     request.update(config=calls._config, doubt=doubt, no_cache=no_cache, code=code)
     with tempfile.TemporaryFile() as exchange:
@@ -87,7 +87,7 @@ def _show_output(child: subprocess.Popen[bytes]) -> None:
     with selectors.DefaultSelector() as selector:
         selector.register(child.stdout, selectors.EVENT_READ)
         while True:
-            if not selector.select(_SIGNAL_CHECK_S):
+            if not selector.select(SIGNAL_CHECK_S):
                 continue
             if not (data := child.stdout.read(READ_BYTES)):
                 break

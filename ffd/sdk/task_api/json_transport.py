@@ -17,7 +17,7 @@ from ffd.sdk.http.http1 import Answer, BadAnswer, Http
 from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited
 from ffd.sdk.reporting.report_schedule import Pace
-from ffd.sdk.retry import _long_poll_s, within
+from ffd.sdk.retry import long_poll_s, within
 from ffd.sdk.target import Target
 from ffd.sdk.task_api.session import Inputs
 from ffd.sdk.values import Progress
@@ -78,7 +78,7 @@ class JsonTransport:
         return str(response["stop_reason"])
 
     async def barrier(self, name: str, timeout_s: float) -> None:
-        body, wait_s = json.dumps({"rank": self._rank, "name": name}), _long_poll_s(timeout_s)
+        body, wait_s = json.dumps({"rank": self._rank, "name": name}), long_poll_s(timeout_s)
         try:
             response = await self._request("POST", f"{TASK}/barrier", body, timeout_s, "released", wait_s=wait_s)
         except Unavailable as error:

@@ -65,7 +65,7 @@ from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.link import TRY_TIMEOUT_S, Link, Wire
 from ffd.sdk.task_api.session import Inputs
 from ffd.sdk.task_api.stop import StopNotice
-from ffd.sdk.thread import LoopThread, _wait_for_result
+from ffd.sdk.thread import LoopThread, wait_for_result
 from ffd.sdk.values import Progress
 
 T = TypeVar("T")
@@ -125,7 +125,7 @@ class Live:
     # ---------------------------------------------------------------------------------------------- caller's thread
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        return _wait_for_result(self._submit(work))
+        return wait_for_result(self._submit(work))
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(self._submit(work))

@@ -32,7 +32,7 @@ from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited
 from ffd.sdk.http.tls import client_context
 from ffd.sdk.reporting.report_schedule import Pace
-from ffd.sdk.retry import _long_poll_s, within
+from ffd.sdk.retry import long_poll_s, within
 from ffd.sdk.target import Target
 from ffd.sdk.task_api.session import Inputs
 from ffd.sdk.values import Progress
@@ -187,7 +187,7 @@ class Transport:
         return str(response.stop_reason)
 
     async def barrier(self, name: str, timeout_s: float) -> None:
-        request = tasks_pb2.BarrierRequest(rank=self._rank, name=name, wait_ms=1000 * _long_poll_s(timeout_s))
+        request = tasks_pb2.BarrierRequest(rank=self._rank, name=name, wait_ms=1000 * long_poll_s(timeout_s))
         try:
             response = await self._call_once(
                 lambda stub: stub.Barrier(request, timeout=timeout_s, metadata=self._metadata)

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from statistics import median_high
 
-from ffd.core.model import AttemptId, _KeptCheckpoint
-from ffd.core.reports import _CheckpointsScanned
+from ffd.core.model import AttemptId, KeptCheckpoint
+from ffd.core.reports import CheckpointsScanned
 from ffd.core.text import duration_text, some
 from ffd.core.workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT
 from ffd.simulate.engine import TimedInput, World
@@ -47,15 +47,15 @@ class CheckpointSaver:
         self._world.feed(self._saves(attempt, due[: MAX_CHECKPOINTS_COUNT - len(saved)], ends_at_ms, saved))
 
     def _saves(
-        self, attempt: AttemptId, due: range, ends_at_ms: int, saved: Sequence[_KeptCheckpoint]
+        self, attempt: AttemptId, due: range, ends_at_ms: int, saved: Sequence[KeptCheckpoint]
     ) -> Iterator[TimedInput]:
         for step, at_ms in enumerate(due, max((each.step for each in saved), default=0) + 1):
             if self._world.state.current(attempt) is None:  # It was stopped.
                 return
             name = f"checkpoint-{step}"
             identity = f"{attempt.path()}/{name}"
-            found = _KeptCheckpoint(identity, name, step, at_ms, f"/simulated/{identity}", identity, size_bytes=1)
-            yield min(at_ms, ends_at_ms - 1), _CheckpointsScanned(attempt, found), None  # before the exit
+            found = KeptCheckpoint(identity, name, step, at_ms, f"/simulated/{identity}", identity, size_bytes=1)
+            yield min(at_ms, ends_at_ms - 1), CheckpointsScanned(attempt, found), None  # before the exit
 
     def notes(self) -> list[str]:
         return [f"checkpoints that other tasks read: {some(self._notes)}"] if self._notes else []

@@ -15,11 +15,11 @@ from typing import Protocol
 
 import msgspec
 
-from ffd.core.effects import _ROLE_FIELDS, Launch, Waiting, _RoleLaunch
+from ffd.core.effects import ROLE_FIELDS, Launch, RoleLaunch, Waiting
 from ffd.core.model import AttemptId
 from ffd.core.packed_env import metric_output_key
-from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted, _JobSubmitted
-from ffd.core.spec import Gang, Resources, _GangRole
+from ffd.core.reports import AnyReport, InventoryReported, JobSubmitted, LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.core.spec import Gang, GangRole, Resources
 from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import Found, Runtime
 
@@ -158,7 +158,7 @@ async def a_replica_starts_and_then_exits(world: World) -> None:
         await watched.launch(world.order(attempt, Wish()))
         (exited,) = await watched.exits(attempt)
         assert (exited.rank, exited.exit_code, exited.signal, exited.kind) == (0, 0, 0, ""), exited
-        kinds = [type(report) for report in watched.reports if not isinstance(report, _JobSubmitted)]
+        kinds = [type(report) for report in watched.reports if not isinstance(report, JobSubmitted)]
         assert kinds == [ReplicaStarted, ReplicaExited], watched.reports
 
 
@@ -436,17 +436,17 @@ async def _exits_of_ranks(watched: Watched, attempt: AttemptId, ranks: range) ->
 def _order_with_roles(world: World, attempt: AttemptId) -> Launch:
     """Build a request whose ranks 0 and 1 are a service, whose rank 2 is the lead role, and whose rank 3 fails."""
     wishes = {
-        _GangRole("server", 2, is_service=True): Wish(waits=True),
-        _GangRole("trainer"): Wish(waits=True, outputs=(("loss", "2"),)),
-        _GangRole("judge"): Wish(exit_code=3),
+        GangRole("server", 2, is_service=True): Wish(waits=True),
+        GangRole("trainer"): Wish(waits=True, outputs=(("loss", "2"),)),
+        GangRole("judge"): Wish(exit_code=3),
     }
     gang, roles = Gang(replicas=4, roles=tuple(wishes)), []
     for role, wish in wishes.items():
         order = world.order(attempt, msgspec.structs.replace(wish, role=role.name), gang.replicas)
-        first, program = gang.ranks_of(role.name).start, {name: getattr(order, name) for name in _ROLE_FIELDS}
+        first, program = gang.ranks_of(role.name).start, {name: getattr(order, name) for name in ROLE_FIELDS}
         ports = ("http",) if role.is_service else ()
         is_lead = first == gang.lead_rank
-        roles.append(_RoleLaunch(role.name, first, role.replicas, role.is_service, is_lead, ports, **program))
+        roles.append(RoleLaunch(role.name, first, role.replicas, role.is_service, is_lead, ports, **program))
     lead = msgspec.structs.replace(order, gang=gang, roles=tuple(roles)).for_rank(gang.lead_rank)
     return msgspec.structs.replace(lead, role=None)
 

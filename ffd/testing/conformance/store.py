@@ -19,7 +19,7 @@ from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, Unavailable, WrongSettings
 from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, SupportsArchiving, is_within
-from ffd.testing.conformance import store_search as _store_search
+from ffd.testing.conformance import store_search
 from ffd.testing.conformance.store_setup import (
     AT_MS,
     DAY_MS,
@@ -526,10 +526,10 @@ CHECKS: tuple[Check, ...] = (
     entries_group_consecutive_events_by_workflow,
     reading_resumes_after_any_position,
     listings_are_paged_newest_first,
-    _store_search.labels_and_periods_are_filtered_exactly_or_ignored,
-    _store_search.a_part_of_the_handle_is_filtered_exactly_or_ignored,
-    _store_search.audit_and_archive_records_read_as_written,
-    _store_search.cluster_events_are_found_by_kind,
+    store_search.labels_and_periods_are_filtered_exactly_or_ignored,
+    store_search.a_part_of_the_handle_is_filtered_exactly_or_ignored,
+    store_search.audit_and_archive_records_read_as_written,
+    store_search.cluster_events_are_found_by_kind,
     retention_follows_the_policy,
     archiving_removes_only_unchanged_workflows,
     bulk_reads_equal_single_reads,

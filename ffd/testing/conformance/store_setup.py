@@ -15,8 +15,12 @@ from ffd.core import events as ev
 from ffd.core.model import (
     REMOVED,
     AttemptId,
+    CacheMiss,
     Cause,
+    Doubt,
+    Guest,
     Hang,
+    KeptCheckpoint,
     Listing,
     Node,
     Origin,
@@ -27,14 +31,10 @@ from ffd.core.model import (
     Result,
     Rows,
     Use,
-    _CacheMiss,
-    _Doubt,
-    _Guest,
-    _KeptCheckpoint,
 )
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.row_parts.budget import Budget
-from ffd.core.row_parts.expansions import _ComputedCopy
+from ffd.core.row_parts.expansions import ComputedCopy
 from ffd.core.row_parts.failure_artifact import FailureArtifact
 from ffd.core.row_parts.item_progress import Attention, FirstStep
 from ffd.core.row_parts.node_problem import NodeProblem
@@ -213,14 +213,14 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.WorkflowEnded(7, "failed", None),
     ev.WorkflowReopened(7, 2, ("a", "b"), (("train", 3),), "me"),
     ev.WorkflowForgotten(7),
-    ev.DoubtRaised(7, _Doubt("nan", "loss was NaN", "train", (0,))),
-    ev.DoubtExtended(7, _Doubt("nan", "loss was NaN", "train", (1,))),
+    ev.DoubtRaised(7, Doubt("nan", "loss was NaN", "train", (0,))),
+    ev.DoubtExtended(7, Doubt("nan", "loss was NaN", "train", (1,))),
     ev.TtlChanged(7, 60_000, "me"),
     ev.RemovalRequested(7, "me"),
     ev.PriorityChanged(7, 900, "me"),
     ev.TaskOpened(7, "train", 2, [1, {"k": "v"}]),
     ev.TaskEnded(7, "train", "skipped", None),
-    ev.ItemAdmitted(_ATTEMPT, (Place("n1", (0, 7)), Place("n2")), guest=_Guest((_ATTEMPT,), is_stoppable=True)),
+    ev.ItemAdmitted(_ATTEMPT, (Place("n1", (0, 7)), Place("n2")), guest=Guest((_ATTEMPT,), is_stoppable=True)),
     ev.AttemptLaunching(_ATTEMPT),
     ev.ReplicaStarted(_ATTEMPT, 1),
     ev.AttemptRunning(_ATTEMPT),
@@ -265,7 +265,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.ItemEnded(_ATTEMPT, "succeeded", None, Result(Origin(5, "etl.1", "train", 3, 1, AT_MS), {"loss": 0.25})),
     ev.ResultKept(_ATTEMPT, "0" * 32, ("1" * 32,)),
     ev.ResultsDropped("research/llm", ("0" * 32,), "me"),
-    ev.CacheMissed(7, "train", _CacheMiss(0, "the script changed since demo.1", ("0" * 64, "1" * 64))),
+    ev.CacheMissed(7, "train", CacheMiss(0, "the script changed since demo.1", ("0" * 64, "1" * 64))),
     ev.InputsRead(_ATTEMPT),
     ev.FilesRead(_ATTEMPT, {"params.yaml": "10:5d1f03aa"}),
     ev.ApprovalAsked(4, "publish", ("user:anna", "group:llm-leads")),
@@ -294,8 +294,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.TaskRestarted(7, "train", 3, "me", ("n1",), True),
     ev.WorkflowUpdated(7, "train", "me", b"", {"lr": 0.1}, code="a" * 64, weakened_gates=("deploy",)),
     ev.ItemsRequeued(7, "me", {"train": (1, 3)}, ("deploy",)),
-    ev.CopiesAdded(7, {"trial": (_ComputedCopy({"item": 5}, {"k": 5.0}, "ab.1", 0),)}, ("trial_0__fit",)),
-    ev.CheckpointListed(7, "train", _KeptCheckpoint("ab", "step-5", 5, 1_000, "/kept/ab/step-5", "cd", 9), (0,)),
+    ev.CopiesAdded(7, {"trial": (ComputedCopy({"item": 5}, {"k": 5.0}, "ab.1", 0),)}, ("trial_0__fit",)),
+    ev.CheckpointListed(7, "train", KeptCheckpoint("ab", "step-5", 5, 1_000, "/kept/ab/step-5", "cd", 9), (0,)),
     ev.CheckpointSkipped(7, "train", 0, "no space", "skipped_checkpoint"),
     ev.CheckpointsReleased(7, "train", (0,)),
     ev.ItemsAdded(7, "eval", 2, {"step": 5, "name": "step-5", "path": "/kept/ab/step-5"}),

@@ -14,8 +14,7 @@ from ffd.display import formatting, refs, terminal
 from ffd.display.budgets import budget_status
 from ffd.display.gpu_phases import reserved_text
 from ffd.display.user_label import user_label
-from ffd.tui import lists as _lists
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import lists, state_styles
 from ffd.tui.actions import NODE_ACTIONS
 from ffd.tui.screens.frame import MIN_FRAMED_WIDTH, action_bindings
 from ffd.tui.screens.live_list import LiveList
@@ -33,14 +32,14 @@ MAX_FAILED_RUNS = 50  # the newest failed runs, among which the page of a node w
 VICTIM_COLUMNS = (
     Column("RUN", lambda run, now: run.handle, 8, 24),
     Column("USER", lambda run, now: user_label(run.by, run.by_display_name), 4, 12),
-    Column("ERROR", lambda run, now: _lists.error_first(run.cause), 20),
+    Column("ERROR", lambda run, now: lists.error_first(run.cause), 20),
 )
 ALLOCATION_COLUMNS = (
     Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
     Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 6, 7, is_right=True),
     Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 4, 10),
     Column("PROJECT", lambda hold, now: hold.project, 8, 16),
-    Column("ATTEMPT", lambda hold, now: formatting.attempt(hold) if hold.workflow else _lists.OTHERS, 24),
+    Column("ATTEMPT", lambda hold, now: formatting.attempt(hold) if hold.workflow else lists.OTHERS, 24),
 )
 
 
@@ -73,7 +72,7 @@ class Nodes(LiveList):
     BINDINGS = action_bindings(NODE_ACTIONS)
     actions = NODE_ACTIONS
     crumb = "nodes"
-    listing = _lists.NODES
+    listing = lists.NODES
 
     def acted_on(self) -> NodePage | None:
         return self.row
@@ -155,7 +154,7 @@ class Gpus(LiveList):
     """
     has_panels = True
     crumb = "gpus"
-    listing = _lists.GPUS
+    listing = lists.GPUS
 
     def below(self) -> Iterator[Widget]:
         self.rows.border_title = border_title("GPU models")
@@ -183,7 +182,7 @@ class Queue(LiveList):
     """A screen that lists pending tasks in scheduling order, grouped by project and resource request."""
 
     crumb = "queue"
-    listing = _lists.QUEUE
+    listing = lists.QUEUE
 
     def facts(self) -> list[Part]:
         """Add the selected row's reason, which its column may be too narrow for."""
@@ -206,7 +205,7 @@ class Shares(LiveList):
     """A screen that shows each tenant's share of the cluster relative to its weight."""
 
     crumb = "shares"
-    listing = _lists.SHARES
+    listing = lists.SHARES
 
 
 class Quotas(Report):
@@ -223,9 +222,7 @@ class Quotas(Report):
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
         quotas = [page for page in found if not page.period_end_at_ms]
         budgets = [page for page in found if page.period_end_at_ms]
-        lines = (
-            list(table(quotas, QUOTAS, now_ms)) if quotas else [_state_styles.line(("no quotas", _state_styles.DIM))]
-        )
+        lines = list(table(quotas, QUOTAS, now_ms)) if quotas else [state_styles.line(("no quotas", state_styles.DIM))]
         if budgets:
             lines += [Text(), *table(budgets, BUDGETS, now_ms)]
         return lines

@@ -11,7 +11,7 @@ from textual.binding import Binding
 from ffd.core.pages import ItemPage
 from ffd.display import formatting, refs, terminal
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.lists import Listing
 from ffd.tui.screens.live_list import LiveList, Rows
 from ffd.tui.screens.overview_tables import FedRows
@@ -76,7 +76,7 @@ class Downloads(LiveList):
 
     def facts(self) -> list[Part]:
         note = "not all are listed: select one task or item" if self._is_cut else ""
-        return [*super().facts(), Part(note, _state_styles.WARNING, worth=6)]
+        return [*super().facts(), Part(note, state_styles.WARNING, worth=6)]
 
     def on_mount(self) -> None:
         self.run_worker(self._load())

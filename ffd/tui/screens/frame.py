@@ -26,7 +26,7 @@ from textual.widgets import Input
 from ffd.display import terminal
 from ffd.display.refs import Target
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.actions import Action, owner_note
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.lines import Lines
@@ -183,21 +183,21 @@ class Frame(Screen[None], inherit_bindings=False):
             [
                 *connection(self.feed, "simulated cluster" if is_demo else name, self.dashboard.now_ms()),
                 Part("read-only" if self.dashboard.is_readonly else "", worth=6),
-                Part(name if is_demo else "", _state_styles.DIM, worth=2),  # lets the user connect the CLI to the demo
+                Part(name if is_demo else "", state_styles.DIM, worth=2),  # lets the user connect the CLI to the demo
             ]
         )
         crumbs = [screen.crumb for screen in self.app.screen_stack if isinstance(screen, Frame)]
         error = self.feed.error
         error_parts = (
-            [Part(error.message, _state_styles.WARNING, worth=1), Part(error.hint, _state_styles.WARNING, worth=8)]
+            [Part(error.message, state_styles.WARNING, worth=1), Part(error.hint, state_styles.WARNING, worth=8)]
             if error
             else []
         )
-        command = Part(f"$ {self.cli_command()}" if self.cli_command() else "", _state_styles.DIM, worth=0)
+        command = Part(f"$ {self.cli_command()}" if self.cli_command() else "", state_styles.DIM, worth=0)
         self._breadcrumbs.show(
-            [Part(" › ".join(crumbs), _state_styles.BOLD, worth=9), *self.facts(), *error_parts, command]
+            [Part(" › ".join(crumbs), state_styles.BOLD, worth=9), *self.facts(), *error_parts, command]
         )
-        self._keys.show([Part(self._flash_message, _state_styles.WARNING)] if self._flash_message else self.keys())
+        self._keys.show([Part(self._flash_message, state_styles.WARNING)] if self._flash_message else self.keys())
 
     def keys(self) -> list[Part]:
         """Return the keyboard shortcuts to list at the bottom of the screen.
@@ -349,12 +349,12 @@ def action_bindings(actions: Sequence[Action]) -> list[BindingType]:
 
 def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
     """Build the status bar, which shows the daemon's name, its workload and the connection state."""
-    parts = [Part(f"ffd {name}".rstrip(), _state_styles.KEY, worth=8)]
+    parts = [Part(f"ffd {name}".rstrip(), state_styles.KEY, worth=8)]
     if feed.status is not None:
         status = feed.status
         noun = "workflow" if status.workflow_count == 1 else "workflows"
         parts += [
-            Part(status.degraded, _state_styles.WARNING, worth=7),
+            Part(status.degraded, state_styles.WARNING, worth=7),
             Part(f"{status.workflow_count:,} active {noun}", worth=3),
             Part(f"{status.running_count:,} running", worth=5),
             Part(f"{status.ready_count:,} queued", worth=4),
@@ -362,12 +362,12 @@ def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
     if feed.lost_at_ms:
         since = terminal.clock(feed.lost_at_ms)
         lost = Part(
-            f"○ not live since {since} ({terminal.duration(now_ms - feed.lost_at_ms)})", _state_styles.WARNING, worth=9
+            f"○ not live since {since} ({terminal.duration(now_ms - feed.lost_at_ms)})", state_styles.WARNING, worth=9
         )
         return [*parts, lost]
     if feed.status is None:
         return [*parts, Part("○ connecting", worth=9)]
     latency_ms = max(feed.latency_ms, now_ms - feed.asked_at_ms if feed.asked_at_ms else 0)
     if latency_ms > SLOW_MS:
-        return [*parts, Part(f"◐ slow: {terminal.duration(latency_ms)}", _state_styles.WARNING, worth=9)]
-    return [*parts, Part("● live", _state_styles.style("succeeded"), worth=9)]
+        return [*parts, Part(f"◐ slow: {terminal.duration(latency_ms)}", state_styles.WARNING, worth=9)]
+    return [*parts, Part("● live", state_styles.style("succeeded"), worth=9)]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from textual.widget import Widget
 
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Prose
 
@@ -26,11 +26,11 @@ class Help(Frame):
 
     def body(self) -> Iterator[Widget]:
         lines = [
-            _state_styles.line((f"{keys:<20}", _state_styles.KEY), name) for name, keys in self._keys_by_action.items()
+            state_styles.line((f"{keys:<20}", state_styles.KEY), name) for name, keys in self._keys_by_action.items()
         ]
         if self._cli_command:
             lines += [
-                _state_styles.line(""),
-                _state_styles.line("Equivalent command: ", (self._cli_command, _state_styles.BOLD)),
+                state_styles.line(""),
+                state_styles.line("Equivalent command: ", (self._cli_command, state_styles.BOLD)),
             ]
         yield Prose(lines)

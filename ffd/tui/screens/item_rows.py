@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ffd.core.model import TERMINAL
 from ffd.core.pages import ItemPage, TaskPage
 from ffd.errors import FfdError
-from ffd.tui import lists as _lists
+from ffd.tui import lists
 from ffd.tui.screens.live_list import Rows
 
 MAX_ITEMS_WITH_HISTORY = 10_000  # as in `ffd items`
@@ -23,7 +23,7 @@ class ItemRows(Rows):
     """A live table of items. Its subscription has only the metrics of running items, so it requests the others."""
 
     def __init__(self, workflow: str, task: TaskPage) -> None:
-        super().__init__(_lists.ITEMS, workflow, task.name)
+        super().__init__(lists.ITEMS, workflow, task.name)
         self._reads_history = task.item_count <= MAX_ITEMS_WITH_HISTORY
         self._items: Sequence[ItemPage] = ()
         self._items_changed = asyncio.Event()

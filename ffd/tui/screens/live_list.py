@@ -16,7 +16,7 @@ from textual.containers import Vertical
 from textual.widget import Widget
 
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.feed import follow_all
 from ffd.tui.lists import Listing
 from ffd.tui.screens.frame import Frame
@@ -94,7 +94,7 @@ class Rows(Vertical):
 
     def show_titles(self) -> None:
         """Update the headers to match the current column layout."""
-        self.titles.show([Part(self.table.titles().rstrip(), _state_styles.BOLD)])
+        self.titles.show([Part(self.table.titles().rstrip(), state_styles.BOLD)])
 
     def ask(self, name_part: str = "", **query: Any) -> None:
         """Set the query that selects the table's rows. If the query changed, reload the table from its first page.
@@ -238,9 +238,9 @@ class LiveList(Frame):
     def facts(self) -> list[Part]:
         words = self.filtered
         return [
-            Part(f"/{words}" if words else "", _state_styles.KEY, worth=7),
-            Part(self.rows.left_out() if words else "", _state_styles.WARNING, worth=8),
-            Part(self.rows.place(), _state_styles.DIM, worth=3),
+            Part(f"/{words}" if words else "", state_styles.KEY, worth=7),
+            Part(self.rows.left_out() if words else "", state_styles.WARNING, worth=8),
+            Part(self.rows.place(), state_styles.DIM, worth=3),
         ]
 
     def on_lines_opened(self) -> None:

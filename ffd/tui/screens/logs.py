@@ -11,7 +11,7 @@ from textual.binding import Binding
 from ffd.display import refs
 from ffd.errors import FfdError
 from ffd.protocol.gang_roles import lead_ranks, role_suffix
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.log_search import STEP_BYTES, LogSearch
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.pager import Pager
@@ -145,7 +145,7 @@ class Logs(Pager):
             source = f"rank {self.subject.rank}"
         if self.log_lines.is_only_found:
             return super().facts()
-        return [Part(source, worth=7), Part(self._state, _state_styles.DIM, worth=5), *super().facts()]
+        return [Part(source, worth=7), Part(self._state, state_styles.DIM, worth=5), *super().facts()]
 
     # ------------------------------------------------------------------------------------------------------- search
 

@@ -12,7 +12,7 @@ from ffd.core.pages import GpuPhases, WorkflowPage
 from ffd.core.text import counted
 from ffd.display.gpu_phases import reserved_text
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.overview_tables import amount
 from ffd.tui.widgets.bars import Bar, Part
@@ -97,7 +97,7 @@ class MapPanel(Panel):
             self._phases.append(Part(f"{amount(phases.running_millis)} running", worth=6))
             for name, millis in (("starting", phases.starting_millis), ("stopping", phases.stopping_millis)):
                 if millis:
-                    self._phases.append(Part(f"{amount(millis)} {name}", _state_styles.WARNING, worth=9))
+                    self._phases.append(Part(f"{amount(millis)} {name}", state_styles.WARNING, worth=9))
         self.show_legend()
 
     def show_legend(self) -> None:
@@ -122,7 +122,7 @@ class MapPanel(Panel):
         has_rests = any(node.resting_count for node in nodes)
         states = [
             Part(selected if self.map.highlighted else "", HIGHLIGHTED[1], worth=6),
-            Part(f"{self._tenants.other.partly} partly used", _state_styles.DIM, worth=1),
+            Part(f"{self._tenants.other.partly} partly used", state_styles.DIM, worth=1),
             Part(f"{FREE[0]} free", FREE[1], worth=2),
             Part(_reserved_legend(nodes), HELD[1], worth=7),
             Part(
@@ -134,8 +134,8 @@ class MapPanel(Panel):
         ]
         total = sum(node.total_millis for node in nodes)
         grouping = [
-            Part(f"by {level}" if level else "", _state_styles.DIM, worth=2),
-            Part(f"{scale.nodes} nodes/cell" if scale.nodes > 1 else "", _state_styles.DIM, worth=5),
+            Part(f"by {level}" if level else "", state_styles.DIM, worth=2),
+            Part(f"{scale.nodes} nodes/cell" if scale.nodes > 1 else "", state_styles.DIM, worth=5),
         ]
         self._tenants_legend.show(tenants)
         self._states_legend.show(states)
@@ -151,9 +151,9 @@ class MapPanel(Panel):
             return []
         users = [f"{name or 'others'} {amount(millis)}" for name, millis in sorted(node.used_millis.items())]
         return [
-            Part(node.name, _state_styles.KEY, worth=8),
-            Part("" if node.state == "ready" else node.state, _state_styles.WARNING, worth=7),
-            Part(", ".join(node.problems), _state_styles.WARNING, worth=7),
+            Part(node.name, state_styles.KEY, worth=8),
+            Part("" if node.state == "ready" else node.state, state_styles.WARNING, worth=7),
+            Part(", ".join(node.problems), state_styles.WARNING, worth=7),
             Part(f"{amount(sum(node.used_millis.values()))} of {amount(node.total_millis)} GPUs", worth=6),
             Part(f"{amount(node.held_millis)} kept for a recovering gang" if node.held_millis else "", worth=5),
             Part(reserved_text(node.reserved_millis, node.reserved_for), worth=7),

@@ -18,7 +18,7 @@ from ffd.core.metric_names import distinct_curves, distinct_metrics
 from ffd.core.model import TERMINAL
 from ffd.display import plot, refs
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.lines import Lines
@@ -86,7 +86,7 @@ class Chart(Lines):
         if self._drawn_for != self.size:
             (curves, note, is_log), self._drawn_for = self._content, self.size
             options = plot.Options(self.size.width, self.size.height, not self.app.no_color, self._is_ascii, is_log)
-            text: plot.Line = [(_state_styles.line(note).plain, plot.DIM)]
+            text: plot.Line = [(state_styles.line(note).plain, plot.DIM)]
             self._lines = plot.chart(curves[0].series.name, curves, options, note) if curves else [text]
         return self._lines
 
@@ -121,7 +121,7 @@ class Metrics(Frame):
         self._changed = asyncio.Event()
 
     def body(self) -> Iterator[Widget]:
-        self._chart = Chart(any(isinstance(each, _state_styles.AsciiOnly) for each in self.app.get_line_filters()))
+        self._chart = Chart(any(isinstance(each, state_styles.AsciiOnly) for each in self.app.get_line_filters()))
         yield self._chart
 
     def target(self) -> refs.Target:
@@ -143,7 +143,7 @@ class Metrics(Frame):
         names, warnings = self._found.names, self._found.warnings
         return [
             Part(f"metric {names.index(self._metric) + 1} of {len(names)}", worth=5),
-            Part(warnings[0] if warnings else "", _state_styles.WARNING, worth=6),
+            Part(warnings[0] if warnings else "", state_styles.WARNING, worth=6),
         ]
 
     def on_mount(self) -> None:

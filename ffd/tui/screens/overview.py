@@ -22,9 +22,7 @@ from ffd.core.pages import QueuePage, WorkflowPage
 from ffd.display import refs
 from ffd.display.terminal import fit_command
 from ffd.errors import FfdError
-from ffd.tui import lists as _lists
-from ffd.tui import overview_layout as _overview_layout
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import lists, overview_layout, state_styles
 from ffd.tui.actions import WORKFLOW_ACTIONS
 from ffd.tui.screens import overview_tables as tables
 from ffd.tui.screens.cluster import Node, Nodes, Queue, Shares
@@ -128,7 +126,7 @@ class Overview(Frame):
             Alert(
                 key=key,
                 severity="error",
-                text=f"{page.handle} failed" + (f": {_lists.error_first(page.cause)}" if page.cause else ""),
+                text=f"{page.handle} failed" + (f": {lists.error_first(page.cause)}" if page.cause else ""),
                 since_at_ms=page.ended_at_ms,
             )
             for key, page in self._failed.items()
@@ -156,7 +154,7 @@ class Overview(Frame):
     def _arrange(self) -> None:
         """Size the panels for their content. They do not shrink when it does, which keeps the screen steady."""
         width, height = self.size.width, self.size.height - self.BAR_LINES
-        is_framed = _overview_layout.is_framed(width, height)
+        is_framed = overview_layout.is_framed(width, height)
         now_ms, wanted = self.dashboard.now_ms(), {}
         for name, panel in self._panels.items():
             lines = self._content_lines(name, height)
@@ -170,7 +168,7 @@ class Overview(Frame):
         if "map" in wanted and self._map.map.gpu_nodes:
             frame_lines = 2 if is_framed else 0
             wanted["map"] = max(len(self._map.map.racks), len(self._map.map.gpu_nodes) // 6 + 1) + frame_lines
-        placed = _overview_layout.regions(width, height, wanted)
+        placed = overview_layout.regions(width, height, wanted)
         if placed != self._placed:
             self._placed = placed
             for name, panel in self._panels.items():
@@ -213,7 +211,7 @@ class Overview(Frame):
                 is_cut = hidden_count > 0 and name != "workflows"  # which has more rows than it loads
                 more = Part(
                     f"({hidden_count} more)" if is_cut else "",
-                    _state_styles.DIM,
+                    state_styles.DIM,
                     worth=6,
                 )
                 headers = rows.table.titles() if rows and not panel.has_class("-framed") else ""
@@ -221,7 +219,7 @@ class Overview(Frame):
                 headers = headers.rstrip()
                 if is_cramped and page and page.tenants:
                     headers += f"  {more.text or tables.BAR_LEGEND}"
-                panel.describe([] if is_cramped else [Part(notes[name], _state_styles.DIM), more], headers)
+                panel.describe([] if is_cramped else [Part(notes[name], state_styles.DIM), more], headers)
 
     def _focusable(self) -> list[Lines]:
         """Return the lists and the map in display order, without the empty ones."""
@@ -334,7 +332,7 @@ class Overview(Frame):
 def _detail(row: Any) -> str:
     """Return what a row's panel may have no room for."""
     if isinstance(row, WorkflowPage):
-        return f"project {row.project}" + (f"  {_lists.error_first(row.cause)}" if row.cause else "")
+        return f"project {row.project}" + (f"  {lists.error_first(row.cause)}" if row.cause else "")
     if isinstance(row, PendingGroup):
         return f"e.g. {row.example_label}" if row.example else ""
     if isinstance(row, TenantUse):

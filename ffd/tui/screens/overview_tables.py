@@ -12,7 +12,7 @@ from textual.strip import Strip
 
 from ffd.core.overview_pages import Alert, PendingGroup, TenantUse
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.lists import Listing
 from ffd.tui.screens.live_list import Rows
 from ffd.tui.widgets.table import GAP, Column, Table, pad_to_width
@@ -20,7 +20,7 @@ from ffd.tui.widgets.table import GAP, Column, Table, pad_to_width
 if TYPE_CHECKING:
     from ffd.tui.app import Dashboard
 
-BORROWED = _state_styles.style("wait")
+BORROWED = state_styles.style("wait")
 BAR_LEGEND = "│ fair share  ▒ borrowed"
 MIN_WRAP_COLUMNS = 20
 
@@ -84,9 +84,9 @@ def use_bar(use: TenantUse, most_millis: int, width: int, style: Style) -> list[
     used = columns(use.used_millis)
     borrowed = min(used, columns(use.borrowed_millis))
     cells = [Segment("■", style)] * (used - borrowed) + [Segment("▒", BORROWED)] * borrowed
-    cells += [Segment("·", _state_styles.DIM)] * (width - 1 - used)
+    cells += [Segment("·", state_styles.DIM)] * (width - 1 - used)
     if use.entitled_millis is not None:
-        cells.insert(columns(use.entitled_millis), Segment("│", _state_styles.BOLD))
+        cells.insert(columns(use.entitled_millis), Segment("│", state_styles.BOLD))
     return cells
 
 
@@ -100,7 +100,7 @@ class TenantTable(Table):
         last, width = self.arranged()[-1]
         if not last.title:
             most = max(max(row.used_millis, row.entitled_millis or 0) for row in self.rows)
-            cells[-1:] = use_bar(use, most, width, look.style if look else _state_styles.PLAIN)
+            cells[-1:] = use_bar(use, most, width, look.style if look else state_styles.PLAIN)
         symbol = Segment(look.full, look.style) if look else Segment(" ")
         return Strip([symbol, Segment(name.text[1:]), *cells]).simplify()
 
@@ -180,14 +180,14 @@ class PendingTable(Table):
 
     def draw(self, y: int) -> Strip:
         line: CauseLine = self._lines[y]
-        style = _state_styles.style("failed") if line.group.is_stuck else _state_styles.PLAIN
+        style = state_styles.style("failed") if line.group.is_stuck else state_styles.PLAIN
         cause = Segment(pad_to_width(line.text, self.arranged()[0][1] + GAP, False), style)
         return Strip([cause, *(self.cells(line.group)[1:] if line.is_first else ())])
 
 
 # ------------------------------------------------------------------------------------------------------------- alerts
 
-SEVERITIES = {"error": ("✗", _state_styles.style("failed")), "warning": ("!", _state_styles.WARNING)}
+SEVERITIES = {"error": ("✗", state_styles.style("failed")), "warning": ("!", state_styles.WARNING)}
 ALERTS = Listing(
     Alert,
     "key",
@@ -200,7 +200,7 @@ ALERTS = Listing(
             lambda alert, now: terminal.duration(max(0, now - alert.since_at_ms)) if alert.since_at_ms else "",
             6,
             is_right=True,
-            style=lambda alert: _state_styles.DIM,
+            style=lambda alert: state_styles.DIM,
         ),
         Column("", lambda alert, now: alert.text, 20),
     ),

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from textual.binding import Binding
 from textual.widget import Widget
 
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import MAX_LINES, Entry, Log
@@ -45,7 +45,7 @@ class Pager(Frame):
         log = self.log_lines
         count = f"{len(log.entries):,} line{'' if len(log.entries) == 1 else 's'}"
         matches = f"/{log.words}: {self.search_summary()}" if log.words else ""
-        return [Part(matches, _state_styles.KEY, worth=10), Part(count, _state_styles.DIM, worth=3)]
+        return [Part(matches, state_styles.KEY, worth=10), Part(count, state_styles.DIM, worth=3)]
 
     def search_summary(self) -> str:
         is_cut = len(self.log_lines.entries) == MAX_LINES

@@ -18,7 +18,7 @@ from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.schedule_shapes import SchedulePage
 from ffd.protocol.shapes import SubmitResult
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.actions import run_label, with_warnings
 from ffd.tui.lists import Listing
 from ffd.tui.screens.frame import Frame
@@ -117,7 +117,7 @@ class ParamForm(Frame):
         yield self._rows
 
     def facts(self) -> list[Part]:
-        return [Part(f"{len(self.edits)} edited" if self.edits else "", _state_styles.KEY)]
+        return [Part(f"{len(self.edits)} edited" if self.edits else "", state_styles.KEY)]
 
     def on_mount(self) -> None:
         self.run_worker(self._load())
@@ -126,7 +126,7 @@ class ParamForm(Frame):
         try:
             self._fields = {field.name: field for field in await self.feed.ask(self.load)}
         except FfdError as error:
-            await self.app.push_screen_wait(Notice(error.message, [_state_styles.line(error.hint)]))
+            await self.app.push_screen_wait(Notice(error.message, [state_styles.line(error.hint)]))
             self.app.pop_screen()
         else:
             self._show()
@@ -191,7 +191,7 @@ class NewRun(ParamForm):
         self.update_frame()
 
     def facts(self) -> list[Part]:
-        return [*super().facts(), Part(self._directory and f"in {self._directory}", _state_styles.WARNING, worth=8)]
+        return [*super().facts(), Part(self._directory and f"in {self._directory}", state_styles.WARNING, worth=8)]
 
     def options(self) -> list[str]:
         here = ["--here"] if self._directory else []
@@ -268,4 +268,4 @@ class ScheduledRun(ParamForm):
 
 
 def _texts(lines: Sequence[str]) -> list[Text]:
-    return [_state_styles.line(line) for line in lines]
+    return [state_styles.line(line) for line in lines]

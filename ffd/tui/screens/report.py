@@ -11,7 +11,7 @@ from textual.widget import Widget
 
 from ffd.display import terminal
 from ffd.errors import FfdError
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Hanging, Prose
 from ffd.tui.widgets.table import GAP, Column, pad_to_width
@@ -60,7 +60,7 @@ class Report(Frame):
                 self.show_error(error)
                 if self.found is None:
                     self._prose.show(
-                        [_state_styles.line((error.message, _state_styles.WARNING)), _state_styles.line(error.hint)]
+                        [state_styles.line((error.message, state_styles.WARNING)), state_styles.line(error.hint)]
                     )
             self.tick()
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -79,14 +79,14 @@ def table(rows: Sequence[Any], columns: Sequence[Column], now_ms: int) -> Iterat
         max(column.least, min(column.most, max((terminal.width(texts[index]) for texts in cells), default=0)))
         for index, column in enumerate(fixed_columns)
     ]
-    yield _state_styles.line(
-        ("  " + _row([column.title for column in columns], widths, fixed_columns), _state_styles.BOLD)
+    yield state_styles.line(
+        ("  " + _row([column.title for column in columns], widths, fixed_columns), state_styles.BOLD)
     )
     for texts in cells:
         line = Hanging("  ")
         for text, size, column in zip(texts, widths, fixed_columns, strict=False):
-            shown = _state_styles.with_symbol(text) if column.is_state else text
-            style = _state_styles.style(text) if column.is_state else _state_styles.PLAIN
+            shown = state_styles.with_symbol(text) if column.is_state else text
+            style = state_styles.style(text) if column.is_state else state_styles.PLAIN
             line.append(pad_to_width(shown, size, column.is_right) + " " * GAP, style)
         line.indent = line.cell_len
         yield line.append(texts[-1])
@@ -103,14 +103,14 @@ def facts(pairs: Sequence[tuple[str, str]]) -> Iterator[Text]:
     """Render (label, value) pairs as aligned lines."""
     size = max((len(title) for title, _ in pairs), default=0) + GAP
     for title, text in pairs:
-        shown = _state_styles.with_symbol(text) if title == "State" else text
-        yield _state_styles.line(
-            (f"{title:<{size}}", _state_styles.DIM),
-            (shown, _state_styles.style(text) if title == "State" else _state_styles.PLAIN),
+        shown = state_styles.with_symbol(text) if title == "State" else text
+        yield state_styles.line(
+            (f"{title:<{size}}", state_styles.DIM),
+            (shown, state_styles.style(text) if title == "State" else state_styles.PLAIN),
         )
 
 
 def title(text: str) -> Iterator[Text]:
     """Yield a blank line and a bold section heading."""
     yield Text("")
-    yield _state_styles.line((text, _state_styles.BOLD))
+    yield state_styles.line((text, state_styles.BOLD))

@@ -16,7 +16,7 @@ from ffd.display import plot, terminal
 from ffd.errors import FfdError
 from ffd.protocol.gang_roles import lead_ranks
 from ffd.protocol.log_text import describe_loss
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.metrics import IDLE_FACTOR, Chart
 from ffd.tui.screens.runs import metric_name, output_name, task_name
@@ -82,7 +82,7 @@ class Preview(Panel):
         self._selection = selection
         self.workers.cancel_group(self, "preview")
         self.clear("" if run is None or run.task else "press l to open all logs, or w to see the status")
-        self.describe([Part(f"{run.handle}/{task_name(run)}".rstrip("/"), _state_styles.DIM)] if run else [])
+        self.describe([Part(f"{run.handle}/{task_name(run)}".rstrip("/"), state_styles.DIM)] if run else [])
         if run is not None and run.task:
             # A coroutine would cause a warning if the next selection cancelled it before it starts.
             self.run_worker(partial(self._poll, run), group="preview")  # type: ignore[arg-type]

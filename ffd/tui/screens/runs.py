@@ -23,8 +23,7 @@ from ffd.core.pages import Explain, WorkflowPage
 from ffd.display import formatting, refs
 from ffd.display.measured_use import CPU, GPU, GPU_MEMORY, RAM, Resource
 from ffd.errors import FfdError, Unavailable
-from ffd.tui import lists as _lists
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import lists, state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.live_list import Rows
 from ffd.tui.screens.overview_tables import amount
@@ -202,7 +201,7 @@ class RunTable(Table):
     def cells(self, row: RunPage) -> list[Segment]:
         name, *others = super().cells(row)
         if row.id in self.marked:
-            name = Segment(f"{name.text[:-2]}{MARK} ", _state_styles.WARNING)
+            name = Segment(f"{name.text[:-2]}{MARK} ", state_styles.WARNING)
         return [name, *others]
 
     def reason(self, run: RunPage) -> str:
@@ -250,7 +249,7 @@ class WorkflowRows(Rows):
 
     def __init__(self, title: str = "WORKFLOW", empty: str = "no workflows", **query: Any) -> None:
         self._reasons: dict[int, str] = {}
-        super().__init__(_lists.workflows(self._reasons, title, empty), **query)
+        super().__init__(lists.workflows(self._reasons, title, empty), **query)
 
     def on_mount(self) -> None:
         self.run_worker(self._poll_reasons())

@@ -11,7 +11,7 @@ from textual.binding import Binding
 from ffd.display import formatting, refs
 from ffd.errors import FfdError
 from ffd.protocol.stack_text import format_report
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.screens.report import Report
 
 if TYPE_CHECKING:
@@ -53,10 +53,10 @@ class Stacks(Report):
 
     def text(self, found: StackReport | FfdError, now_ms: int) -> Sequence[Text]:
         if isinstance(found, FfdError):
-            return [_state_styles.line((found.message, _state_styles.WARNING)), _state_styles.line(found.hint)]
+            return [state_styles.line((found.message, state_styles.WARNING)), state_styles.line(found.hint)]
         lines = format_report(found, is_full=self._is_full).splitlines()
         return [
-            _state_styles.line((line, _state_styles.PLAIN if line[:1] == " " else _state_styles.BOLD)) for line in lines
+            state_styles.line((line, state_styles.PLAIN if line[:1] == " " else state_styles.BOLD)) for line in lines
         ]
 
     def action_refresh(self) -> None:

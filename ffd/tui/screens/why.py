@@ -13,7 +13,7 @@ from ffd.core.model import TERMINAL
 from ffd.core.pages import Explain
 from ffd.display import explanation, formatting, refs
 from ffd.display.log_excerpt import excerpt_lines
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.actions import Remedy, remedies
 from ffd.tui.screens.report import Report, table, title
 from ffd.tui.widgets.table import Column
@@ -108,18 +108,16 @@ def explanation_lines(
     """
     answer = explanation.answer_of(page)
     before, state, after = explanation.split_summary(answer)
-    yield _state_styles.line(
-        (before, _state_styles.BOLD), (state, _state_styles.style(state)), (after, _state_styles.BOLD)
-    )
+    yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), (after, state_styles.BOLD))
     if answer.when:
-        yield _state_styles.line(answer.when)
+        yield state_styles.line(answer.when)
     if answer.actions:
         yield from title("What you can do:")
     for number, action in enumerate(answer.actions, start=1):
-        yield _state_styles.line("  ", (f"{number} ", _state_styles.KEY) if number in remedies else "- ", action)
+        yield state_styles.line("  ", (f"{number} ", state_styles.KEY) if number in remedies else "- ", action)
     if answer.details:
         yield from title("Details:")
-        yield from (_state_styles.line("  - ", detail) for detail in answer.details)
+        yield from (state_styles.line("  - ", detail) for detail in answer.details)
     if answer.tail:
         yield from title("Last log lines:")
         yield from map(Text, excerpt_lines(answer.tail))

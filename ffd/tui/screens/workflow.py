@@ -16,8 +16,7 @@ from ffd.display import details, document, formatting, terminal
 from ffd.display.gang_events import GangEvents
 from ffd.display.refs import Target, format_ref
 from ffd.errors import FfdError, Refusal
-from ffd.tui import lists as _lists
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import lists, state_styles
 from ffd.tui.actions import TASK_ACTIONS, WORKFLOW_ACTIONS, Action, SelectedTask
 from ffd.tui.screens.frame import Frame, action_bindings
 from ffd.tui.screens.item_rows import ItemRows
@@ -77,10 +76,10 @@ class WorkflowScreen(Frame):
         page = self.workflow
         state = formatting.workflow(page)
         return [
-            Part(_state_styles.with_symbol(state), _state_styles.style(state), worth=8),
+            Part(state_styles.with_symbol(state), state_styles.style(state), worth=8),
             Part(formatting.run_time(page, self.dashboard.now_ms()), worth=5),
             Part(formatting.counts(page.counts), worth=2),
-            Part(terminal.fit_command(page.description, DESCRIPTION_COLUMNS), _state_styles.DIM, worth=1),
+            Part(terminal.fit_command(page.description, DESCRIPTION_COLUMNS), state_styles.DIM, worth=1),
             *super().facts(),
         ]
 
@@ -119,7 +118,7 @@ class Tasks(WorkflowScreen, LiveList):
 
     BINDINGS = action_bindings(TASK_ACTIONS)
     actions = (*WORKFLOW_ACTIONS, *TASK_ACTIONS)
-    listing = _lists.TASKS
+    listing = lists.TASKS
 
     def subject_of(self, one: Action) -> Any | None:
         if one not in TASK_ACTIONS:
@@ -174,7 +173,7 @@ class Graph(Tasks):
 
     side = "graph"
     drawn: type[graph.Graph | timeline.Timeline] = graph.Graph
-    listing = _lists.GRAPH
+    listing = lists.GRAPH
 
     def listed(self) -> Rows:
         rows = Rows(self.listing, str(self.workflow.id), limit=MAX_GRAPH_TASKS, drawn=self.drawn)
@@ -187,10 +186,10 @@ class Timeline(Graph):
 
     side = "timeline"
     drawn = timeline.Timeline
-    listing = _lists.TIMELINE
+    listing = lists.TIMELINE
 
     def facts(self) -> list[Part]:
-        return [*super().facts(), Part(timeline.LEGEND, _state_styles.DIM, worth=2)]
+        return [*super().facts(), Part(timeline.LEGEND, state_styles.DIM, worth=2)]
 
 
 class Events(WorkflowScreen, Pager):
@@ -215,7 +214,7 @@ class Events(WorkflowScreen, Pager):
 
 
 def _entry(event: Any) -> Entry:
-    return Entry(terminal.clock(event.at_ms), _state_styles.DIM, terminal.cell(event.text))
+    return Entry(terminal.clock(event.at_ms), state_styles.DIM, terminal.cell(event.text))
 
 
 class Outputs(WorkflowScreen, Report):
@@ -238,7 +237,7 @@ class Outputs(WorkflowScreen, Report):
             for page in found
             for name, value in page.outputs.items()
         ]
-        return list(facts(outputs)) or [_state_styles.line(("no outputs yet", _state_styles.DIM))]
+        return list(facts(outputs)) or [state_styles.line(("no outputs yet", state_styles.DIM))]
 
 
 class Document(WorkflowScreen, Report):
@@ -266,13 +265,13 @@ class Document(WorkflowScreen, Report):
         return True
 
     def text(self, found: str, now_ms: int) -> Sequence[Text]:
-        return [_state_styles.line(line.expandtabs()) for line in found.splitlines()]
+        return [state_styles.line(line.expandtabs()) for line in found.splitlines()]
 
 
 class Items(LiveList):
     """A screen that lists the instances (items) of one task."""
 
-    listing = _lists.ITEMS
+    listing = lists.ITEMS
 
     def __init__(self, workflow: WorkflowPage, task: TaskPage) -> None:
         self._workflow = workflow

@@ -14,7 +14,7 @@ from ffd.core.pages import WorkflowPage
 from ffd.display import formatting
 from ffd.display.refs import Target
 from ffd.errors import FfdError, Refusal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.actions import WORKFLOW_ACTIONS, run_label
 from ffd.tui.bulk import VERBS, BulkAction
 from ffd.tui.screens.compare import Compare
@@ -80,8 +80,8 @@ class Workflows(LiveList):
         lines = []
         if run := self.row:
             values = f"  {formatting.assigned(run.params)}".rstrip()
-            name = (f"{run_label(run)}: ", _state_styles.BOLD)
-            lines.append(_state_styles.line(name, self.rows.table.reason(run), (values, _state_styles.DIM)))
+            name = (f"{run_label(run)}: ", state_styles.BOLD)
+            lines.append(state_styles.line(name, self.rows.table.reason(run), (values, state_styles.DIM)))
         if lines != self._detail.paragraphs:
             self._detail.show(lines)
         super().update_frame()
@@ -90,8 +90,8 @@ class Workflows(LiveList):
         user, marked = self._own_name(), self.rows.table.marked
         owner = "" if "by=" in self.filtered else f"by {user or 'all users'}"
         return [
-            Part(owner, _state_styles.KEY, worth=5 if user else 2),
-            Part(f"{len(marked)} marked" if marked else "", _state_styles.WARNING, worth=7),
+            Part(owner, state_styles.KEY, worth=5 if user else 2),
+            Part(f"{len(marked)} marked" if marked else "", state_styles.WARNING, worth=7),
             *super().facts(),
         ]
 

@@ -12,7 +12,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 
 MIN_TRUNCATED_WIDTH = 30  # a part is hidden rather than truncated to fewer columns than this
 
@@ -21,7 +21,7 @@ class Part(NamedTuple):
     """One segment of a status bar."""
 
     text: str
-    style: Style = _state_styles.PLAIN
+    style: Style = state_styles.PLAIN
     worth: int = 5  # priority; the lowest-priority parts are hidden first on a narrow terminal
     key: str = ""  # keyboard shortcut to show before the text
 
@@ -66,7 +66,7 @@ class Bar(Widget):
     def render_line(self, y: int) -> Strip:
         segments: list[Segment] = []
         for part in fitting(self._parts, self.size.width, self._separator):
-            segments += [Segment(self._separator, _state_styles.DIM)] if segments else []
-            segments += [Segment(part.key, _state_styles.KEY), Segment(" ")] if part.key else []
+            segments += [Segment(self._separator, state_styles.DIM)] if segments else []
+            segments += [Segment(part.key, state_styles.KEY), Segment(" ")] if part.key else []
             segments.append(Segment(terminal.cell(part.text), part.style))
-        return Strip(segments).adjust_cell_length(self.size.width, _state_styles.PLAIN)
+        return Strip(segments).adjust_cell_length(self.size.width, state_styles.PLAIN)

@@ -19,7 +19,7 @@ from rich.segment import Segment
 from textual.strip import Strip
 
 from ffd.core.pages import TaskPage
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import GAP, Table
 
 MAX_GRAPH_WIDTH = 24  # maximum number of parallel edges; a wider graph is shown as a plain list
@@ -75,17 +75,17 @@ class Graph(Table):
     def draw(self, y: int) -> Strip:
         line: Branch = self._lines[y]
         if line.page is None:
-            return Strip([Segment(line.edges, _state_styles.DIM)])
+            return Strip([Segment(line.edges, state_styles.DIM)])
         before, node, after = line.edges.partition(NODE)
         symbol = Segment(
-            _state_styles.SYMBOLS.get(line.page.state, node) if node else "", _state_styles.style(line.page.state)
+            state_styles.SYMBOLS.get(line.page.state, node) if node else "", state_styles.style(line.page.state)
         )
         gap = " " * (self._edges_width - len(line.edges) + GAP)
         return Strip(
             [
-                Segment(before, _state_styles.DIM),
+                Segment(before, state_styles.DIM),
                 symbol,
-                Segment(after + gap, _state_styles.DIM),
+                Segment(after + gap, state_styles.DIM),
                 *self.cells(line.page),
             ]
         )

@@ -21,7 +21,7 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 
 MAX_CACHED_LINES = 2_000  # the cache of rendered lines is cleared when it reaches this size
 
@@ -102,15 +102,15 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         width = self.size.width
         if y >= self.count():
             placeholder = "" if y else terminal.fit(self._empty, width)
-            return Strip([Segment(placeholder, _state_styles.DIM)]).adjust_cell_length(width)
+            return Strip([Segment(placeholder, state_styles.DIM)]).adjust_cell_length(width)
         strip = self._line(y).crop_extend(self.scroll_offset.x, self.scroll_offset.x + width, None)
         if self.has_cursor and y == self.cursor and (self.has_focus or not isinstance(self.screen.focused, Lines)):
             return self.as_selected(strip)
-        return strip.apply_style(_state_styles.DIM) if self.is_dimmed else strip
+        return strip.apply_style(state_styles.DIM) if self.is_dimmed else strip
 
     def as_selected(self, strip: Strip) -> Strip:
         """Restyle the line that has the cursor."""
-        return Strip([Segment(strip.text, _state_styles.SELECTED)], strip.cell_length)
+        return Strip([Segment(strip.text, state_styles.SELECTED)], strip.cell_length)
 
     def _line(self, y: int) -> Strip:
         source, cached = self.source(y), self._drawn.get(y)

@@ -13,7 +13,7 @@ from textual.strip import Strip
 from ffd.display import terminal
 from ffd.protocol.log_text import describe_loss
 from ffd.protocol.shapes import LogLines
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 
 MAX_LINES = 50_000
@@ -175,7 +175,7 @@ class Log(Lines):
         for match in self._match_offsets(text):
             start, end = max(match, offset), min(match + len(self.words), row_end)
             if start < end:
-                segments += [Segment(text[offset:start]), Segment(text[start:end], _state_styles.SEARCH_MATCH)]
+                segments += [Segment(text[offset:start]), Segment(text[start:end], state_styles.SEARCH_MATCH)]
                 offset = end
         return Strip([*segments, Segment(text[offset:row_end])])
 

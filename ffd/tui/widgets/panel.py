@@ -19,7 +19,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.bars import Part, fitting
 
 
@@ -34,7 +34,7 @@ class Rule(Widget):
 
     def render_line(self, y: int) -> Strip:
         panel, width = self._panel, self.size.width
-        segments = [Segment(panel.heading, _state_styles.KEY if panel.has_focus_within else _state_styles.BOLD)]
+        segments = [Segment(panel.heading, state_styles.KEY if panel.has_focus_within else state_styles.BOLD)]
         used = len(panel.heading)
         if panel.headers:  # the title and its notes take the place of the first column's header
             first = re.match(r"\S+\s*", panel.headers)
@@ -47,7 +47,7 @@ class Rule(Widget):
             used += 1 + part.size
         rest = rest.rjust(len(rest) + max(0, room - used)).ljust(width - used + 1)
         ruled = re.sub(r"(?<= ) +(?= )", lambda spaces: "─" * len(spaces[0]), rest)
-        return Strip([*segments, Segment(ruled, _state_styles.DIM)]).adjust_cell_length(width)
+        return Strip([*segments, Segment(ruled, state_styles.DIM)]).adjust_cell_length(width)
 
 
 def _blank(match: re.Match[str]) -> str:

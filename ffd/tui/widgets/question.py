@@ -10,7 +10,7 @@ from textual.binding import Binding
 from textual.containers import Vertical
 from textual.screen import ModalScreen
 
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.prose import Prose
 
@@ -35,7 +35,7 @@ class Question(ModalScreen[bool]):
 
     def __init__(self, question: str, more: Sequence[Text] = ()) -> None:
         super().__init__()
-        self._text = [_state_styles.line((question, _state_styles.BOLD)), *more]
+        self._text = [state_styles.line((question, state_styles.BOLD)), *more]
 
     def compose(self) -> ComposeResult:
         with Vertical():

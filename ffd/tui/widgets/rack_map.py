@@ -15,17 +15,17 @@ from textual.strip import Strip
 from ffd.core.overview_pages import MapNode, RackPage
 from ffd.core.resources import GPU_MILLIS
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.map_layout import MapLayout, MapLine, Scale, map_layout
 from ffd.tui.tenant_styles import TenantStyles
 from ffd.tui.widgets.lines import Lines
 
 Cell = tuple[str, Style]
-FREE: Cell = ("·", _state_styles.DIM)
-HELD: Cell = ("░", _state_styles.style("wait"))
-CORDONED: Cell = ("▒", _state_styles.style("wait"))
-BROKEN: Cell = ("✗", _state_styles.style("failed") + _state_styles.BOLD)
-HIGHLIGHTED: Cell = ("█", _state_styles.BOLD)
+FREE: Cell = ("·", state_styles.DIM)
+HELD: Cell = ("░", state_styles.style("wait"))
+CORDONED: Cell = ("▒", state_styles.style("wait"))
+BROKEN: Cell = ("✗", state_styles.style("failed") + state_styles.BOLD)
+HIGHLIGHTED: Cell = ("█", state_styles.BOLD)
 CURSOR: Cell = ("◆", Style(bold=True, reverse=True))
 CLOSED = {"cordoned": CORDONED, "draining": CORDONED, "quarantined": BROKEN, "lost": BROKEN}
 FULL_FRACTION = 0.99  # MIG slices and shared GPUs do not add up to exactly one GPU
@@ -153,7 +153,7 @@ class RackMap(Lines):
 
     def _cells_in(self, line: MapLine) -> tuple[Cell, ...]:
         placed: list[tuple[int, int, list[Cell]]] = [
-            (x, terminal.width(label), [(label, _state_styles.DIM)]) for x, label in line.labels if label
+            (x, terminal.width(label), [(label, state_styles.DIM)]) for x, label in line.labels if label
         ]
         for slot in line.slots:
             nodes = self.gpu_nodes[slot.nodes.start : slot.nodes.stop]
@@ -166,7 +166,7 @@ class RackMap(Lines):
         result: list[Cell] = []
         end = 0
         for x, width, cells in sorted(placed, key=lambda entry: entry[0]):
-            result += [(" " * (x - end), _state_styles.PLAIN), *cells] if x > end else cells
+            result += [(" " * (x - end), state_styles.PLAIN), *cells] if x > end else cells
             end = x + width
         return tuple(result)
 

@@ -15,7 +15,7 @@ from textual.message import Message
 from textual.strip import Strip
 
 from ffd.display import terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 
 GAP = 2
@@ -285,10 +285,8 @@ class Table(Lines):
         for column, width in self.arranged():
             text = terminal.cell(column.text(row, now_ms))
             if column.is_state:
-                symbol = _state_styles.SYMBOLS.get(text, " ")
-                segments.append(
-                    Segment(f"{symbol} {pad_to_width(text, width - 2, False)}  ", _state_styles.style(text))
-                )
+                symbol = state_styles.SYMBOLS.get(text, " ")
+                segments.append(Segment(f"{symbol} {pad_to_width(text, width - 2, False)}  ", state_styles.style(text)))
             else:
                 style = column.style(row) if column.style else None
                 text = shorten_name(text, width) if column.is_name else text

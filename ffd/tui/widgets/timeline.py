@@ -16,7 +16,7 @@ from textual.strip import Strip
 
 from ffd.core.pages import TaskPage
 from ffd.display import formatting, terminal
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import Table, pad_to_width
 
 WAITS, TRIED, RUNS = "░", "▒", "█"
@@ -84,6 +84,6 @@ class Timeline(Table):
         wait_symbol = TRIED if page.attempt > 1 else WAITS
         return [
             Segment(" " * begin),
-            Segment(wait_symbol * (start - begin), _state_styles.DIM),
-            Segment(RUNS * run_width, _state_styles.style(page.state)),
+            Segment(wait_symbol * (start - begin), state_styles.DIM),
+            Segment(RUNS * run_width, state_styles.style(page.state)),
         ]

@@ -10,7 +10,7 @@ from rich.style import Style
 from textual.strip import Strip
 
 from ffd.core.overview_pages import OverviewPage
-from ffd.tui import state_styles as _state_styles
+from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 
 WINDOW_MINUTES = 30
@@ -92,10 +92,10 @@ class TrendCharts(Lines, can_focus=False):
         height, width = self.size.height // len(all_series), self.size.width - LABEL_COLUMNS
         strips = []
         for series in all_series:
-            labels = [(series.label, _state_styles.PLAIN), (series.summary, series.style + _state_styles.BOLD)]
+            labels = [(series.label, state_styles.PLAIN), (series.summary, series.style + state_styles.BOLD)]
             if height == 1:
-                labels = [(f"{series.short_label:7}{series.summary}", _state_styles.PLAIN)]
-            labels += [(series.detail, _state_styles.DIM), *[("", _state_styles.PLAIN)] * height]
+                labels = [(f"{series.short_label:7}{series.summary}", state_styles.PLAIN)]
+            labels += [(series.detail, state_styles.DIM), *[("", state_styles.PLAIN)] * height]
             lines = chart(series.values, series.top, window_count, width, height)
             for (text, style), line in zip(labels, lines, strict=False):
                 strips.append(
@@ -109,7 +109,7 @@ class TrendCharts(Lines, can_focus=False):
         segments = []
         for series in all_series:
             (line,) = chart(series.values, series.top, window_count, width, 1)
-            segments += [Segment(f"{series.short_label} "), Segment(series.summary, _state_styles.BOLD)]
+            segments += [Segment(f"{series.short_label} "), Segment(series.summary, state_styles.BOLD)]
             segments += [Segment(f" {line}  ", series.style)]
         return [Strip(segments)]
 

@@ -19,7 +19,7 @@ UNCACHEABLE = (
 
 class MissLine(NamedTuple):
     text: str
-    snapshots: tuple[str, ...] = ()  # as in `_CacheMiss`
+    snapshots: tuple[str, ...] = ()  # as in `CacheMiss`
 
 
 def miss_lines(live: LiveWorkflow, task: str, item: int) -> list[MissLine]:

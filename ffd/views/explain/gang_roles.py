@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ffd.core.role_request import RoleRequest, groups_of, task_request
 from ffd.core.roles import largest_resources, with_roles
-from ffd.core.spec import Resources, Task, _GangRole
+from ffd.core.spec import GangRole, Resources, Task
 
 
 class Part(NamedTuple):
@@ -40,7 +40,7 @@ def parts_of_task(task: Task, size: int) -> list[Part]:
     ]
 
 
-def with_role(task: Task, changed: _GangRole) -> Task:
+def with_role(task: Task, changed: GangRole) -> Task:
     """Return `task` with `changed` in place of the gang role of that name."""
     roles = tuple(changed if role.name == changed.name else role for role in task.gang.roles)
     return replace(task, gang=with_roles(task.gang, roles), resources=largest_resources(roles))

@@ -47,7 +47,7 @@ from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.pending_item import PendingItem, Visibility
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.recovery_plan import plan_holds
-from ffd.core.spec import Task, _GangRole
+from ffd.core.spec import GangRole, Task
 from ffd.core.state.apply import State
 from ffd.core.state.dry_run import DryRun
 from ffd.core.text import did_you_mean
@@ -552,7 +552,7 @@ def _largest_size(state: State, subject: PendingItem) -> int:
     return bisect_left(range(1, subject.sizes()[-1]), True, key=lambda size: not _fits(state, subject, size))
 
 
-def _largest_role_size(state: State, subject: PendingItem, role: _GangRole) -> int:
+def _largest_role_size(state: State, subject: PendingItem, role: GangRole) -> int:
     """Find how far one gang role must shrink for the gang to start now, or return 0 if that is not enough."""
 
     def is_too_large(size: int) -> bool:

@@ -28,8 +28,8 @@ from support.kubernetes.dra_objects import AMD, DOMAINS, DRANET, NVIDIA, ROOT, J
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
 from support.kubernetes.pod_settings import settings_of
 
-from ffd.core.effects import Waiting, _RoleLaunch
-from ffd.core.reports import LaunchFailed, _NvlinkUnavailable
+from ffd.core.effects import RoleLaunch, Waiting
+from ffd.core.reports import LaunchFailed, NvlinkUnavailable
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
@@ -129,7 +129,7 @@ async def test_gang_roles_claim_their_own_devices(world: KubernetesWorld) -> Non
     await install(world)
     node = await add_node(world.nodes, 4, {NVIDIA: dra.gpus(8)})
     roles = tuple(
-        _RoleLaunch(name=f"r{rank}", first_rank=rank, replicas=1, argv=("true",), resources=Resources(gpu_count=count))
+        RoleLaunch(name=f"r{rank}", first_rank=rank, replicas=1, argv=("true",), resources=Resources(gpu_count=count))
         for rank, count in enumerate((4, 1, 0))
     )
     async with opened(world) as watched:
@@ -219,7 +219,7 @@ async def test_nvlink_gang_of_whole_nodes_gets_a_compute_domain(world: Kubernete
         world.api.on_request("POST", "computedomains", deny)
         await watched.launch(order_on(world, "denied", *nodes, gang=nvlink, gpu_count=4))
         await watched.started(attempt_of("denied"), 2)
-        warnings = {each.attempt.task: each.text for each in watched.reports if isinstance(each, _NvlinkUnavailable)}
+        warnings = {each.attempt.task: each.text for each in watched.reports if isinstance(each, NvlinkUnavailable)}
         assert warnings.keys() == {"half", "part", "own", "denied"} and "must request all 4 GPUs" in warnings["half"]
         await world.nodes.call("DELETE", f"{ROOT}/resourceslices/{nodes[1]}-{DOMAINS}-1")
         assert f"no ComputeDomain on {nodes[1]}" in (await findings_of(world))["nvlink"].detail

@@ -26,7 +26,7 @@ from support.kubernetes.pod_failures import CRASHES, end_of, ends_of, script
 from support.waiting import eventually_async
 
 from ffd.core.effects import Launch, Stop, Waiting
-from ffd.core.spec import Gang, Resources, Task, _GangRole
+from ffd.core.spec import Gang, GangRole, Resources, Task
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota
 from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
@@ -131,8 +131,8 @@ def test_a_gang_that_cannot_get_its_addresses_is_refused() -> None:
 
 def test_the_placeholder_of_roles_on_one_node_requests_their_sum() -> None:
     pool = PoolSettings(node_selector={"a": "b"}, max_nodes_count=1, allocatable={"cpu": 8, "memory": "1Gi"})
-    trainer = _GangRole("trainer", 1, Resources(gpu_count=4, memory_bytes=100, tolerate=("spot", "slow")))
-    server = _GangRole("server", 3, Resources(gpu_count=1, cpu_millis=500, shm_bytes=10, tolerate=("spot",)))
+    trainer = GangRole("trainer", 1, Resources(gpu_count=4, memory_bytes=100, tolerate=("spot", "slow")))
+    server = GangRole("server", 3, Resources(gpu_count=1, cpu_millis=500, shm_bytes=10, tolerate=("spot",)))
     waiting = Waiting(trainer.resources, Gang(replicas=4, roles=(trainer, server)), 1, pool="p")
     spec = placeholder_pod(replace(SETTINGS, pools={"p": pool}), waiting)["spec"]
     limits = {"nvidia.com/gpu": "7", "memory": "130"}

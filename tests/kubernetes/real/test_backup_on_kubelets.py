@@ -18,7 +18,7 @@ from support.servers import helm
 from support.servers.s3 import GARAGE_KEYS, garage_server
 from support.waiting import eventually
 
-from ffd.testing import postgres as _postgres
+from ffd.testing import postgres
 
 GUIDE = REPOSITORY / "docs/how-to/helm-backup.md"
 FFD = "kubectl -n ffd exec -i service/ffd-daemon -- ffd"
@@ -62,8 +62,8 @@ def main(directory: Path) -> None:
         server = {name: bucket.settings()[name].replace("127.0.0.1", HOST) for name in ("endpoint", "region")}
         values = {"image": IMAGE, "settings": {"backup": server | GARAGE_KEYS}}
         if has_postgres:
-            _postgres.new_database("team")
-            dsn = _postgres.server().network_dsn("team").replace("127.0.0.1", HOST)
+            postgres.new_database("team")
+            dsn = postgres.server().network_dsn("team").replace("127.0.0.1", HOST)
             values |= {"headNodes": 2, "postgres": {"dsn": dsn}, "blobs": {"url": url, **server}}
             values["settings"]["blobs"] = GARAGE_KEYS
         (home / "values.yaml").write_text(json.dumps(values))

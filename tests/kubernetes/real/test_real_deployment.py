@@ -35,7 +35,7 @@ from support.servers.package_index import PROJECT, package_index, wheels
 from support.servers.s3 import GARAGE_KEYS, garage_server
 from support.waiting import eventually
 
-from ffd.testing import postgres as _postgres
+from ffd.testing import postgres
 from tools.binary.build import PYTHON
 
 WAIT_S = 600
@@ -204,8 +204,8 @@ def check_repeat(provider: Any, directory: Path) -> None:
 @contextmanager
 def company_servers(plane: ControlPlane, directory: Path, certificate: Path) -> Iterator[tuple[dict, Any]]:
     """Run the servers outside the cluster, and yield the chart's values for them and the identity provider."""
-    database = _postgres.server()
-    _postgres.new_database("team")
+    database = postgres.server()
+    postgres.new_database("team")
     with (
         garage_server(directory) as bucket,
         package_index(wheels(PYTHON), directory / "index", GATEWAY) as index,

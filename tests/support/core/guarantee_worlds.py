@@ -21,7 +21,7 @@ from ffd.core.decision import Decision
 from ffd.core.model import Node, Rows
 from ffd.core.policy import Policy
 from ffd.core.queue.groups import ENTRY_WORKFLOW
-from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CheckpointFound
+from ffd.core.reports import CheckpointFound, InventoryReported, Recovered, ReplicaExited
 from ffd.core.role_request import by_rank
 from ffd.core.scheduler.preemption import may_preempt
 from ffd.core.scheduler.queue_order import head_of
@@ -232,7 +232,7 @@ class SharedCluster:
     def _restart(self, attempt, kind: str, node: str) -> None:
         """Restart a job that has just saved. A loop uses up the counted holds, and then pauses with a timed one."""
         restart = Restart(workflow=attempt.workflow, task=attempt.task)
-        self.world.send(_CheckpointFound(attempt, 0))
+        self.world.send(CheckpointFound(attempt, 0))
         for _ in range(4 if kind == "restart-loop" else 0):
             self.world.send(restart)
             self.run(self.world.now_ms + 3 * MINUTE)

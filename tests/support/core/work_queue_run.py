@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ffd.compiler import compile_document
 from ffd.core.commands import Cancel, CancelItem, Drain, Restart, Retry, Uncordon
 from ffd.core.model import AttemptId
-from ffd.core.reports import ReplicaExited, _ValueRequested
+from ffd.core.reports import ReplicaExited, ValueRequested
 from ffd.core.state.apply import State
 from ffd.testing.builders import nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
@@ -75,7 +75,7 @@ class Run(Cluster):
 
     def request(self, index, **fields):
         attempt = self.attempt(index)
-        request = _ValueRequested(attempt, "call", "digest", self.count, self.is_durable, self.held.get(attempt, -1))
+        request = ValueRequested(attempt, "call", "digest", self.count, self.is_durable, self.held.get(attempt, -1))
         self.requests.append(replace(request, **fields))
         return self.send(self.requests[-1])[0]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ffd.core.effects import Launch, Staging, _RoleLaunch
+from ffd.core.effects import Launch, RoleLaunch, Staging
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
@@ -32,7 +32,7 @@ def gang_of(*roles: tuple[str, list[int], dict[str, Any]]) -> Launch:
         is_service = "ports" in fields
         is_lead = not is_service and all(role.is_service for role in built)
         fields = {"argv": (name,), "staging": Staging(), **fields}
-        built.append(_RoleLaunch(name, len(places), len(nodes), is_service, is_lead, **fields))
+        built.append(RoleLaunch(name, len(places), len(nodes), is_service, is_lead, **fields))
         places += [Place(f"node-{number:04d}") for number in nodes]
     return Launch(A, "test.7", TEAM, tuple(places), argv=("unused",), roles=tuple(built))
 

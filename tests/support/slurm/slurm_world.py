@@ -17,7 +17,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ffd.core.effects import Launch, _BatchWaiting
+from ffd.core.effects import BatchWaiting, Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Gang, Resources
 from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
@@ -68,7 +68,7 @@ class SlurmWorld(LocalWorld):
         runtime.set_store(self._store)
         await runtime.list()
         pool = runtime.batch_pools().pools[0]
-        waiting = _BatchWaiting(Resources(cpu_millis=1000), Gang(), 1, 60_000, pool.name, node_kind=pool.node.name)
+        waiting = BatchWaiting(Resources(cpu_millis=1000), Gang(), 1, 60_000, pool.name, node_kind=pool.node.name)
         async with asyncio.timeout(2 * PATIENCE_S):
             while not (names := [each.name for each in await runtime.inventory() if runtime.is_open(each.name)]):
                 # A worker that has replicas only needs time to reconnect.

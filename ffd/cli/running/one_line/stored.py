@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from ffd.cli.running.one_line.options import Job
 from ffd.cli.running.one_line.workflow import ARTIFACT, TASK, Workflow
 from ffd.cli.source import COMMAND_SOURCE, Source
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -32,7 +32,7 @@ async def stored_job(client: Client, page: WorkflowPage, code_dir: str) -> Workf
     task = next((task for task in spec["tasks"] if task["name"] == TASK), None)
     if task is None or not (task.get("matrix") or spec.get("description")):
         return None
-    objective = page.labels.get(_MAXIMIZE_LABEL) or page.labels.get(_MINIMIZE_LABEL, "")
+    objective = page.labels.get(MAXIMIZE_LABEL) or page.labels.get(MINIMIZE_LABEL, "")
     job = Job(
         command=(),
         fields={},
@@ -40,7 +40,7 @@ async def stored_job(client: Client, page: WorkflowPage, code_dir: str) -> Workf
         env={},
         passed_env={},
         objective=objective.removeprefix(f"{TASK}."),
-        is_maximized=_MAXIMIZE_LABEL in page.labels,
+        is_maximized=MAXIMIZE_LABEL in page.labels,
         code_dir=code_dir,
     )
     is_stored = ARTIFACT in task.get("outputs", ())

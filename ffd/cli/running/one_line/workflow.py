@@ -24,7 +24,7 @@ from ffd.cli.session import Session, is_own_socket
 from ffd.cli.source import COMMAND_SOURCE, Source
 from ffd.compiler.source.job_file import dump_job
 from ffd.core.repetitions import MEAN_OVER_LABEL
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 from ffd.core.workflow.one_line import ONE_LINE_ARTIFACT, ONE_LINE_TASK, SPLIT_DATA_VARIABLE, regex_outputs
 from ffd.display import terminal
 from ffd.sdk.snapshots.tree import commit_in_place
@@ -135,7 +135,7 @@ def _header(job: Job, is_local: bool) -> dict[str, Any]:
         header["description"] = quoting.argument(describe_job(job, is_local))
     labels = {}
     if job.objective:
-        labels[_MAXIMIZE_LABEL if job.is_maximized else _MINIMIZE_LABEL] = f"{TASK}.{job.objective}"
+        labels[MAXIMIZE_LABEL if job.is_maximized else MINIMIZE_LABEL] = f"{TASK}.{job.objective}"
     if job.mean_over:
         labels[MEAN_OVER_LABEL] = ",".join(job.mean_over)
     if labels:

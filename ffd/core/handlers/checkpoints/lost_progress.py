@@ -18,7 +18,7 @@ from ffd.core.spec import Task
 from ffd.core.text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
 
 
-def progress_unsaved(context: StepContext, report: reports._ProgressUnsaved) -> None:
+def progress_unsaved(context: StepContext, report: reports.ProgressUnsaved) -> None:
     """Warn, once per attempt, that restarting the program would lose its progress.
 
     No warning is needed if the attempt is being cancelled. Nor is it if an SDK checkpoint or a durable work queue keeps

@@ -15,7 +15,7 @@ from ffd.core.expr import ExprError
 from ffd.core.handlers.checkpoints.trouble import check_matches, check_protection, doubt_skipped
 from ffd.core.handlers.queue_timeouts import update_feasibility, watch
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import AttemptId, Cause, _KeptCheckpoint
+from ffd.core.model import AttemptId, Cause, KeptCheckpoint
 from ffd.core.quota.teams import team_of
 from ffd.core.workflow.checkpoints import kept
 from ffd.core.workflow.checkpoints.ranking import Standings
@@ -28,7 +28,7 @@ ROLLED_BACK = "superseded by a rollback, which deleted it or a later checkpoint 
 RELEASED = "the checkpoint was released before this task started over"
 
 
-def checkpoints_scanned(context: StepContext, report: reports._CheckpointsScanned) -> None:
+def checkpoints_scanned(context: StepContext, report: reports.CheckpointsScanned) -> None:
     """Record what is new about the reported checkpoint, and release the checkpoints that are no longer needed."""
     current = context.state.current(report.attempt)
     if current is None or not current[1].vertex.spec._lists_checkpoints:
@@ -101,7 +101,7 @@ def _exceeded_limit(context: StepContext, live: LiveWorkflow, producer: LiveTask
 
 
 def _add_checkpoint(
-    context: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool
+    context: StepContext, live: LiveWorkflow, producer: LiveTask, found: KeptCheckpoint, is_rescan: bool
 ) -> None:
     position = len(producer.row.checkpoints)
     found = kept.with_numbering(producer, found, is_rescan)

@@ -18,7 +18,7 @@ from typing import Final
 from ffd.core import events as ev
 from ffd.core.handlers.doubts import raise_doubt
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import TERMINAL, AttemptId, _KeptCheckpoint
+from ffd.core.model import TERMINAL, AttemptId, KeptCheckpoint
 from ffd.core.row_parts.item_progress import Attention
 from ffd.core.workflow.checkpoints import kept
 from ffd.core.workflow.checkpoints.ranking import Standings
@@ -83,7 +83,7 @@ def check_matches(context: StepContext, live: LiveWorkflow, producer: LiveTask) 
         _set_warning(context, live, producer, "no_match", text)
 
 
-def check_protection(context: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint) -> None:
+def check_protection(context: StepContext, live: LiveWorkflow, producer: LiveTask, found: KeptCheckpoint) -> None:
     """Warn if the task wrapper could not link a new checkpoint. The warning ends with one that it could link."""
     text = ""
     if found.path and not found.size_bytes:
@@ -94,7 +94,7 @@ def check_protection(context: StepContext, live: LiveWorkflow, producer: LiveTas
     _set_warning(context, live, producer, "unprotected", text)
 
 
-def doubt_skipped(context: StepContext, live: LiveWorkflow, producer: LiveTask, checkpoint: _KeptCheckpoint) -> None:
+def doubt_skipped(context: StepContext, live: LiveWorkflow, producer: LiveTask, checkpoint: KeptCheckpoint) -> None:
     """Raise the doubt that skipping this checkpoint has caused, if any."""
     name = producer.vertex.spec.name
     if checkpoint.doubt_kind == "started_over":

@@ -27,13 +27,13 @@ ONLY_IN_DUMPS: Final = ("mismatch", "all-joined")  # the verdicts that stacks ca
 NO_DUMPS: Final = ReplicaDumps(0, ())  # It agrees with no other replica's report, so it prevents a verdict.
 
 
-def stacks_judged(context: StepContext, report: reports._StacksJudged) -> None:
+def stacks_judged(context: StepContext, report: reports.StacksJudged) -> None:
     current = context.state.current(report.attempt)
     if current is not None and current[3].stack_verdict is None:
         context.emit(ev.StacksJudged(report.attempt, report.verdict))
 
 
-def dumps_read(context: StepContext, report: reports._DumpsRead) -> None:
+def dumps_read(context: StepContext, report: reports.DumpsRead) -> None:
     context.answer(None)
     current = context.state.current(report.attempt)
     if current is not None and (current[3].dumps or {}).get(report.rank) != report.dumps:

@@ -33,7 +33,7 @@ TOLERANCE_MS: Final = 10_000
 AFFECTED_KINDS: Final = ("error", "gpu-error", "timeout")  # the failures that a lost server can cause
 
 
-def service_restarted(context: StepContext, report: reports._ServiceRestarted) -> None:
+def service_restarted(context: StepContext, report: reports.ServiceRestarted) -> None:
     """Record a replica's latest restart, and update the warning of its gang role."""
     context.answer(None)
     current = context.state.current(report.attempt)
@@ -126,7 +126,7 @@ def recent_service_failure(cause: Cause, gang: Gang, item: Item, attempt: Attemp
     return None
 
 
-def service_lost(context: StepContext, report: reports._ServiceLost) -> None:
+def service_lost(context: StepContext, report: reports.ServiceLost) -> None:
     """Fail an attempt because a replica has reached `ready.lost_after`, and cannot be restarted.
 
     The wrapper kills the program only afterwards, so that the errors of its clients cannot become the cause.

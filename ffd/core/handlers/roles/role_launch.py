@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from ffd.core.effects import _ROLE_FIELDS, Launch, _RoleLaunch
+from ffd.core.effects import ROLE_FIELDS, Launch, RoleLaunch
 from ffd.core.roles import lead_index
 from ffd.core.spec import Task
 
@@ -22,9 +22,9 @@ def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
     roles = []
     for index, (role, part) in enumerate(zip(gang.roles, parts, strict=True)):
         program = task.role_programs[role.name]
-        per_role_fields = {field: getattr(part, field) for field in _ROLE_FIELDS}  # resources, script, env and so on
+        per_role_fields = {field: getattr(part, field) for field in ROLE_FIELDS}  # resources, script, env and so on
         roles.append(
-            _RoleLaunch(
+            RoleLaunch(
                 name=role.name,
                 first_rank=gang.ranks_of(role.name).start,
                 replicas=role.replicas,

@@ -31,7 +31,7 @@ from ffd.core.resources import Amounts, add_amounts, amounts_on
 from ffd.core.role_request import by_node, gang_request, groups_of
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.role_placement import MAX_CACHED_RESULTS
-from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, _GangRole
+from ffd.core.spec import WHOLE_MILLIS, Gang, GangRole, Resources
 
 
 class PoolPart(NamedTuple):
@@ -126,7 +126,7 @@ def _layout_beside(
 
 def _part(pool: NodePool, request: Resources, size: int, count: int) -> PoolPart:
     groups = groups_of(request, size)
-    roles = tuple(_GangRole(f"group{k}", len(ranks), request) for k, (request, ranks) in enumerate(groups))
+    roles = tuple(GangRole(f"group{k}", len(ranks), request) for k, (request, ranks) in enumerate(groups))
     largest = groups[0].request
     total = Resources(
         gpu_count=-(-sum(role.replicas * role.resources.held_gpu_millis for role in roles) // WHOLE_MILLIS),

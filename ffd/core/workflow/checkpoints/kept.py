@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ffd.core.model import TERMINAL, _KeptCheckpoint
+from ffd.core.model import TERMINAL, KeptCheckpoint
 from ffd.core.workflow.fanout import item_count
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -32,12 +32,12 @@ MAX_CHECKPOINTS_COUNT: Final = 10_000  # per task, because they share its row
 _METRIC_OR_VERSION: Final = re.compile(r"[0-9]{1,18}\.[0-9]+(e[-+][0-9]+)?|(?<![a-z])(nan|inf)(?![a-z])|-v[0-9]+")
 
 
-def value_of(checkpoint: _KeptCheckpoint) -> dict[str, Any]:
+def value_of(checkpoint: KeptCheckpoint) -> dict[str, Any]:
     """Return the checkpoint's `step`, `name` and `path`, which are the fields that expressions can read."""
     return {"step": checkpoint.step, "name": checkpoint.name, "path": checkpoint.path}
 
 
-def available(producer: LiveTask) -> list[_KeptCheckpoint]:
+def available(producer: LiveTask) -> list[KeptCheckpoint]:
     """Return the checkpoints that a new task could read."""
     return [each for each in producer.row.checkpoints if not each.skip_reason and not each.is_released]
 
@@ -53,7 +53,7 @@ def items_at(reader: LiveTask, position: int) -> range:
     return range(position * count, (position + 1) * count)
 
 
-def checkpoint_of(live: LiveWorkflow, reader: LiveTask, number: int) -> _KeptCheckpoint:
+def checkpoint_of(live: LiveWorkflow, reader: LiveTask, number: int) -> KeptCheckpoint:
     position = number // item_count(reader.vertex.spec, None)
     return live.tasks[reader.vertex.producer].row.checkpoints[position]
 
@@ -87,7 +87,7 @@ def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
     return bool(task.vertex.producer) and live.tasks[task.vertex.producer].row.state not in TERMINAL
 
 
-def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
+def superseded_by(producer: LiveTask, new: KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
     """Return the positions of the checkpoints that `new` replaces.
 
     It replaces a checkpoint of the same name, and those that a rollback undid: saving step 20 replaces step 30.
@@ -102,11 +102,11 @@ def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> 
     return tuple(positions)
 
 
-def superseded_text(new: _KeptCheckpoint) -> str:
+def superseded_text(new: KeptCheckpoint) -> str:
     return f"superseded by a new {new.name}"
 
 
-def _is_rolled_back(old: _KeptCheckpoint, new: _KeptCheckpoint) -> bool:
+def _is_rolled_back(old: KeptCheckpoint, new: KeptCheckpoint) -> bool:
     """Return whether `new` shows that training went back to the step of `old`, or to an earlier one.
 
     A wrong yes would discard `old` and its readers' results, so comparing steps is not enough. The two names must also
@@ -132,7 +132,7 @@ def _words_and_numbers(name: str) -> tuple[list[str], list[int]]:
     return words, numbers
 
 
-def starts_over(producer: LiveTask, new: _KeptCheckpoint) -> bool:
+def starts_over(producer: LiveTask, new: KeptCheckpoint) -> bool:
     """Return whether `new` has no predecessor in its series, so that training cannot have been rolled back to one.
 
     A program that resumes but numbers its saves from 0 again looks like this, as does one that fails to resume.
@@ -145,7 +145,7 @@ def starts_over(producer: LiveTask, new: _KeptCheckpoint) -> bool:
     return True
 
 
-def with_numbering(producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool) -> _KeptCheckpoint:
+def with_numbering(producer: LiveTask, found: KeptCheckpoint, is_rescan: bool) -> KeptCheckpoint:
     """Return `found` with its `numbering`, which is a new one if its name starts over although training has advanced.
 
     It then supersedes nothing. Suppose that `c_0` and `c_1` were found at the reported steps 100 and 200:
@@ -163,7 +163,7 @@ def with_numbering(producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool) 
     return new
 
 
-def _has_advanced(producer: LiveTask, new: _KeptCheckpoint) -> bool:
+def _has_advanced(producer: LiveTask, new: KeptCheckpoint) -> bool:
     """Return whether the reported steps show that `new` is further in the training than all other checkpoints.
 
     Two saves of one step are found at slightly different reported steps, so the lead must be half a save interval.

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ffd.core.spec import Checkpoint, _Ranking
+from ffd.core.spec import Checkpoint, Ranking
 from ffd.core.workflow.checkpoints.kept import is_chosen_from, items_at, missing_outputs, readers_of
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -46,7 +46,7 @@ class Standings:
         for count, table in self._tables:
             self._winners.update(self._unreleased(table)[:count])
 
-    def _tables_by(self, rankings: tuple[_Ranking, ...]) -> list[tuple[int, list[int]]]:
+    def _tables_by(self, rankings: tuple[Ranking, ...]) -> list[tuple[int, list[int]]]:
         """Return the number of winners and the scored positions, best first, for each ranking and its readers."""
         tables = []
         for ranking in rankings:
@@ -55,7 +55,7 @@ class Standings:
                     tables.append((ranking.highest or ranking.lowest, self._best_first(reader, ranking)))
         return tables
 
-    def _best_first(self, reader: LiveTask, ranking: _Ranking) -> list[int]:
+    def _best_first(self, reader: LiveTask, ranking: Ranking) -> list[int]:
         """Sort the checkpoints that `reader` has scored. With `matrix`, a checkpoint's best item counts."""
         declared = {output.partition(".")[0] for output in reader.vertex.spec.outputs}
         entries: list[tuple[Any, int]] = []

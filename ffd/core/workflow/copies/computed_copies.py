@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from ffd.compiler.subworkflows.inlining import map_copy_expressions, map_expressions, template_tasks
 from ffd.core.expr import references, renamed
-from ffd.core.row_parts.expansions import _ComputedCopy, _Expansions
+from ffd.core.row_parts.expansions import ComputedCopy, Expansions
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Param, Spec, SubworkflowCopy, Task
 from ffd.core.workflow.dag import ComputedCopies, Dag
 from ffd.core.workflow.interruptible import interruptible
@@ -30,7 +30,7 @@ from ffd.core.workflow.interruptible import interruptible
 _PREFIX_MARK: Final = "\0"  # stands for a copy's prefix in an expression, which cannot contain this character
 
 
-def run_dag(definition: Dag, expansions: _Expansions, order: tuple[str, ...] = ()) -> Dag:
+def run_dag(definition: Dag, expansions: Expansions, order: tuple[str, ...] = ()) -> Dag:
     """Return the graph of `definition` with the copies in `expansions`. Without templates, return `definition` itself.
 
     `order` lists the task names of the run's previous graph, so that these tasks keep their indexes.
@@ -47,7 +47,7 @@ def run_dag(definition: Dag, expansions: _Expansions, order: tuple[str, ...] = (
     return _build(definition.spec, spec, expansions, order)
 
 
-def grown_dag(dag: Dag, added: _Expansions) -> Dag:
+def grown_dag(dag: Dag, added: Expansions) -> Dag:
     """Return a new graph that extends `dag` with the copies in `added`.
 
     The new tasks come last in `Dag.names`, so the existing tasks keep their indexes in that list.
@@ -74,7 +74,7 @@ def _outermost_templates(spec: Spec) -> dict[str, SubworkflowCopy]:
     return {copy.task: copy for copy in spec.subworkflows if copy.template is not None and copy.task not in hidden}
 
 
-def _build(definition: Spec, spec: Spec, expansions: _Expansions, order: tuple[str, ...]) -> Dag:
+def _build(definition: Spec, spec: Spec, expansions: Expansions, order: tuple[str, ...]) -> Dag:
     templates = _outermost_templates(spec)
     dag = Dag(_without_templates(spec, templates), order)
     params = {param.name: param.default for param in spec.params[len(definition.params) :]}
@@ -121,7 +121,7 @@ def _resolver_needs(template: SubworkflowCopy, main_tasks: dict[str, Task]) -> t
     return tuple(dict.fromkeys(need for need in needs if main_tasks[need.task].resolves_python))
 
 
-def _with_copies(spec: Spec, added: _Expansions) -> Spec:
+def _with_copies(spec: Spec, added: Expansions) -> Spec:
     """Return `spec` with the copies in `added` inserted before their templates.
 
     A task that depends on a template's task also gets dependencies on that task's copies. Likewise, a sub-workflow that
@@ -224,7 +224,7 @@ class _Copier:
             gang=gang,
         )
 
-    def copies(self, computed: _ComputedCopy) -> list[SubworkflowCopy]:
+    def copies(self, computed: ComputedCopy) -> list[SubworkflowCopy]:
         """Return the `Spec.subworkflows` entries for the copy named by `self.prefix` and its nested sub-workflows.
 
         `computed` describes the list element for which the copy is made.
@@ -241,7 +241,7 @@ class _Copier:
             for copy in (own, *self._nested)
         ]
 
-    def params(self, computed: _ComputedCopy) -> list[Param]:
+    def params(self, computed: ComputedCopy) -> list[Param]:
         template = self._template.template
         assert template is not None
         return [

@@ -20,8 +20,8 @@ from ffd.compiler.params import value_of
 from ffd.compiler.scalars import NAME, InvalidScalar
 from ffd.compiler.subworkflows.inlining import copy_labels
 from ffd.core.expr import ExprError, Meter
-from ffd.core.row_parts.expansions import _ComputedCopy, _Expansions
-from ffd.core.spec import SubworkflowCopy, _CopyTemplate
+from ffd.core.row_parts.expansions import ComputedCopy, Expansions
+from ffd.core.spec import CopyTemplate, SubworkflowCopy
 from ffd.core.workflow.copies.computed_copies import copy_prefix, grown_dag, list_producers, run_dag
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.expr_context import ExprContext
@@ -53,7 +53,7 @@ class ListEvaluator:
 
         `directories`, from `used_directories`, tells which list element last used each copy's directories.
         """
-        self.expansions: _Expansions = {}
+        self.expansions: Expansions = {}
         self.tasks: list[str] = []
         self._live = live
         self._directories = directories
@@ -91,20 +91,20 @@ class ListEvaluator:
         tasks = self._new_tasks(copy, template, count, totals)
         task = replace(task, foreach=(*items, None))  # The extra value keeps the type of `item` dynamic.
         bindings = [_variables(binding(task, items, index)) for index in range(count)]
-        copies: list[_ComputedCopy] = []
+        copies: list[ComputedCopy] = []
         for index, label in enumerate(copy_labels(bindings)):
             earlier_label, generation = self._directories.get(copy_prefix(join, index), (label, 0))
             if earlier_label != label:
                 generation += 1
             arguments = _arguments(ExprContext(live, task, index, meter), template, index)
-            copies.append(_ComputedCopy(bindings[index], arguments, label, generation))
+            copies.append(ComputedCopy(bindings[index], arguments, label, generation))
             _charge(totals, "param_bytes", _value_bytes(copies[-1]), count)
         self._totals = totals
         self.tasks += tasks
         self.expansions[join] = tuple(copies)
 
     def _new_tasks(
-        self, copy: SubworkflowCopy, template: _CopyTemplate, count: int, totals: dict[str, int]
+        self, copy: SubworkflowCopy, template: CopyTemplate, count: int, totals: dict[str, int]
     ) -> list[str]:
         """Return the task names for `count` copies of the sub-workflow that `copy` and `template` describe.
 
@@ -151,7 +151,7 @@ def _charge(totals: dict[str, int], limit: str, amount: int, copies_count: int) 
         )
 
 
-def _value_bytes(copy: _ComputedCopy) -> int:
+def _value_bytes(copy: ComputedCopy) -> int:
     return max(len(_encode(copy.variables)), len(_encode(copy.arguments)))
 
 
@@ -164,7 +164,7 @@ def _variables(values: dict[str, Any]) -> dict[str, Any]:
     return {"item": values["item"], **matrix}
 
 
-def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dict[str, Any]:
+def _arguments(context: ExprContext, template: CopyTemplate, index: int) -> dict[str, Any]:
     arguments: dict[str, Any] = {}
     for param in template.params:
         try:
@@ -264,6 +264,6 @@ def discarded_tasks(dag: Dag, rerun: Container[str]) -> dict[str, None]:
     return {name: None for copy in copies for name in copy.tasks}
 
 
-def kept_expansions(dag: Dag, rerun: Container[str]) -> _Expansions:
+def kept_expansions(dag: Dag, rerun: Container[str]) -> Expansions:
     outdated = {**outdated_lists(dag, rerun), **discarded_tasks(dag, rerun)}
     return {join: copies for join, copies in dag.computed.expansions.items() if join not in outdated}

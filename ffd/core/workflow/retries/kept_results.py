@@ -13,7 +13,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from ffd.core.commands import Retry
-from ffd.core.model import _Doubt
+from ffd.core.model import Doubt
 from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, find_like, new_doubt
 from ffd.core.workflow.live import LiveWorkflow
@@ -74,7 +74,7 @@ def mixed_code_doubts(
     `older_code` comes from `retry_code.kept_from_older_code`, and `pending` has the tasks that will still run.
     """
     text = "its results come from two versions of the code; before you compare them, submit the workflow again"
-    doubts: dict[str, _Doubt] = {}
+    doubts: dict[str, Doubt] = {}
     unfinished = {step for name in pending for step in _fanout_steps(live, name)} if older_code else set()
     for name in older_code:
         task = live.tasks[name]

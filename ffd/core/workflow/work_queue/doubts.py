@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from posixpath import normpath
 
-from ffd.core.model import Workflow, _Doubt
+from ffd.core.model import Doubt, Workflow
 from ffd.core.packed_env import artifact_locations, has_inputs
-from ffd.core.reports import _ValueRequested
+from ffd.core.reports import ValueRequested
 from ffd.core.row_parts.item_progress import Worker
 from ffd.core.spec import Task, Text
 from ffd.core.text import some
@@ -15,7 +15,7 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.work_queue.owners import NO_VALUE
 
 
-def joining_doubts(live: LiveWorkflow, task: LiveTask, worker: Worker, report: _ValueRequested) -> Doubts:
+def joining_doubts(live: LiveWorkflow, task: LiveTask, worker: Worker, report: ValueRequested) -> Doubts:
     """Return the doubts about an attempt's first request. `worker` is what the item's earlier attempts have left."""
     doubts = []
     if worker.done_count and (names := _artifacts_of_attempt(live.row, task.vertex.spec)):
@@ -29,12 +29,12 @@ def joining_doubts(live: LiveWorkflow, task: LiveTask, worker: Worker, report: _
     return tuple(doubts)
 
 
-def mixed_versions_doubt(live: LiveWorkflow, task: str, subject: str) -> _Doubt:
+def mixed_versions_doubt(live: LiveWorkflow, task: str, subject: str) -> Doubt:
     advice = f"once the run has ended, start over with `ffd retry {live.handle}/{task}`"
     return new_doubt("kept_result", f"the work queue has results from two versions of {subject}; {advice}")
 
 
-def _replaced_inputs(task: LiveTask, report: _ValueRequested) -> list[str]:
+def _replaced_inputs(task: LiveTask, report: ValueRequested) -> list[str]:
     """Return the inputs of which a worker with results has another version."""
     owners = task.value_owners
     if not report.inputs or owners is None:

@@ -11,7 +11,7 @@ whatever is left of 5 and 6, and finally 4.
 
 Three kinds of rows hold this state, so that taking a value writes a bounded amount:
 
-    the task's row     `_WorkQueue`: which values the queue has; written once
+    the task's row     `WorkQueue`: which values the queue has; written once
     each item's row    `Worker`: how far the item is through its own positions
     owner rows         the owners of `ROW_POSITIONS_COUNT` positions each, stored as the task rows `TASK/0`, `TASK/1`...
 """
@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.model import AttemptId, Cause, Item, _WorkQueue
+from ffd.core.model import AttemptId, Cause, Item, WorkQueue
 from ffd.core.row_parts.item_progress import Worker
 from ffd.core.workflow.work_queue.failed_values import VALUE_FAILURE_CAUSES, with_failed_value
 
@@ -34,14 +34,14 @@ ROW_SEPARATOR: Final = "/"  # no task's name has it
 
 
 class OwnerRow(msgspec.Struct, frozen=True, gc=False):
-    opened_by: AttemptId  # as in `_WorkQueue`; the rows of an earlier queue are ignored
+    opened_by: AttemptId  # as in `WorkQueue`; the rows of an earlier queue are ignored
     owners: list[int]
 
 
 class ValueOwners:
     """Which item has taken each position of one work queue."""
 
-    def __init__(self, queue: _WorkQueue) -> None:
+    def __init__(self, queue: WorkQueue) -> None:
         self.queue = queue
         self.by_position: list[int] = []
         self._by_item: dict[int, list[int]] = {}
@@ -81,7 +81,7 @@ class ValueOwners:
         return rows
 
 
-def load_owners(queue: _WorkQueue, task_rows: dict[tuple[int, str], bytes]) -> ValueOwners:
+def load_owners(queue: WorkQueue, task_rows: dict[tuple[int, str], bytes]) -> ValueOwners:
     owners = ValueOwners(queue)
     opened_by = queue.opened_by
     for start in range(0, queue.count, ROW_POSITIONS_COUNT):
@@ -104,7 +104,7 @@ def done_count(items: Sequence[Item]) -> int:
     return sum([item.worker.done_count for item in items if item.worker is not None])
 
 
-def with_counts_note(cause: Cause, queue: _WorkQueue, items: Sequence[Item]) -> Cause:
+def with_counts_note(cause: Cause, queue: WorkQueue, items: Sequence[Item]) -> Cause:
     """Add to the cause of a task how far its queue got."""
     workers = [item.worker for item in items if item.worker is not None]
     done = done_count(items)

@@ -21,7 +21,7 @@ import msgspec
 
 from ffd._portable.report_lines import UNKNOWN
 from ffd._portable.shell_files import load_shell
-from ffd.core.effects import Artifact, Launch, _ArtifactDirectory, split_variables
+from ffd.core.effects import Artifact, ArtifactDirectory, Launch, split_variables
 from ffd.core.packed_env import artifact_variable
 from ffd.core.spec import SCHEME
 from ffd.core.workflow.files.artifact_changes import may_be_directory
@@ -69,7 +69,7 @@ class WrapperOptions(msgspec.Struct, frozen=True):
     run_dir_check: str = ""
     has_roles: bool = False
     work_digest: str = ""
-    directories: Mapping[str, _ArtifactDirectory] = {}
+    directories: Mapping[str, ArtifactDirectory] = {}
 
 
 def declared_places(launch: Launch) -> dict[str, str | list[str]]:
@@ -243,7 +243,7 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     return lines
 
 
-def _directory_call(function: str, name: str, directory: _ArtifactDirectory) -> str:
+def _directory_call(function: str, name: str, directory: ArtifactDirectory) -> str:
     path = f'"${artifact_variable(name)}"'
     return f'(records=; records_of {path}; {function} "$records" {path} {shlex.join(directory.arguments())})'
 

@@ -18,7 +18,7 @@
 # if the path was missing when the task first had that mention. Any other existing path is an input, and nothing moves.
 #
 # The first replica or item of a run to arrive opens the directory, and the others wait for it. Both functions take
-# RECORDS PATH and the words of `_ArtifactDirectory.arguments`. They need only this file, and do nothing on a system
+# RECORDS PATH and the words of `ArtifactDirectory.arguments`. They need only this file, and do nothing on a system
 # without awk or `stat -c`.
 
 physical_path() {
@@ -86,7 +86,7 @@ is_open() { [ -r "$opened" ] && read -r by aside outputs <"$opened" && [ "$by" =
 is_output() { case " $outputs " in *" ${1%%/*} "*) ;; *) [ ! -e "$real/${1#*/}" ] ;; esac; }
 write_record() { printf '%s\n%s\n%s\n' "$2" "$real" "$3" >"$1.new" && mv -f "$1.new" "$1"; }
 
-# Replace the path in each line of `_ArtifactDirectory.versions` with the file's status.
+# Replace the path in each line of `ArtifactDirectory.versions` with the file's status.
 with_statuses() {
   printf '%s\n' "$1" | while read -r tag version file; do
     [ -z "$file" ] || file=$(TZ=UTC0 stat -L -c '%i %s %y' "$file") || continue

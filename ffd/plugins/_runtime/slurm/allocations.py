@@ -39,7 +39,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core.cluster.batch_pools import usable_ms
-from ffd.core.effects import Waiting, _BatchWaiting
+from ffd.core.effects import BatchWaiting, Waiting
 from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.core.text import some
 from ffd.host.atomic_file import replace_file
@@ -91,7 +91,7 @@ class Allocations:
         self._pools = {pool.kind: pool for pool in pools}
         self.health = PoolHealth(pools)
         self.jobs: dict[str, Job] = {}
-        self.demand: Sequence[_BatchWaiting] | None = None  # None until the core has sent it
+        self.demand: Sequence[BatchWaiting] | None = None  # None until the core has sent it
         self.problem = ""  # why the latest command failed
         self.current_demand: Callable[[], Sequence[Waiting]] | None = None
         self.resting_nodes: Callable[[], Sequence[str]] = tuple
@@ -226,7 +226,7 @@ class Allocations:
 
     def _plan(self, demand: Sequence[Waiting]) -> planner.Plan:
         held = [_holding(job, time.monotonic(), self._awaits_cuda(job)) for job in self._active_jobs()]
-        groups = [each for each in demand if isinstance(each, _BatchWaiting)]
+        groups = [each for each in demand if isinstance(each, BatchWaiting)]
         self._held_nodes = {name for each in groups for name in each.held_nodes} | self.promised_nodes()
         unprepared = {planner.key_of(each) for each in groups if not self.is_prepared(each.images)}
         refusals = dataclasses.replace(self.health.refusals, groups=self.health.refusals.groups | unprepared)
@@ -365,7 +365,7 @@ class Allocations:
     # ------------------------------------------------------------------------------------------------------ submitting
 
     async def _submit(
-        self, size: Size, follows: str, waiting: _BatchWaiting | None, is_optimistic: bool = False
+        self, size: Size, follows: str, waiting: BatchWaiting | None, is_optimistic: bool = False
     ) -> bool:
         """Submit a job for `waiting`, or as the successor of the job `follows`. Return whether Slurm accepted it."""
         settings = self._settings

@@ -14,7 +14,7 @@ import anyio
 from msgspec.structs import replace
 
 from ffd.core.cluster.batch_pools import UNLIMITED_MS
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.spec import Gang, Resources
 from ffd.core.text import counted, duration_text, some
 from ffd.errors import FfdError
@@ -85,7 +85,7 @@ def _describe(pool: Pool) -> str:
 async def _try_worker(runtime: SlurmRuntime, pool: Pool) -> Finding:
     allocations, _, listener = runtime._open_parts
     request = Resources(cpu_millis=1000)
-    await runtime.demand((_BatchWaiting(request, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
+    await runtime.demand((BatchWaiting(request, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
     with anyio.move_on_after(WAIT_S):
         while not (nodes := await runtime.inventory()):
             if failures := allocations.health.failures(only_paused=False):

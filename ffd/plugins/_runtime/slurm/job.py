@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ffd.core.cluster.batch_pools import LOGIN_POOL
 from ffd.core.cluster.substitute_gpus import is_substitute
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.text import counted
 from ffd.plugins._runtime.slurm import protocol
 from ffd.plugins._runtime.slurm.commands import JobStatus
@@ -55,7 +55,7 @@ class Job:
     is_judged: bool = False
     is_followed: bool = False
     dropped: set[str] = field(default_factory=set)
-    waiting: _BatchWaiting | None = None
+    waiting: BatchWaiting | None = None
     is_optimistic: bool = False
     pending_at_s: float = field(default_factory=time.monotonic)
     process: subprocess.Popen[bytes] | None = None

@@ -14,14 +14,14 @@ import threading
 from msgspec.structs import replace
 
 from ffd.core.cluster.batch_pools import LOGIN_POOL, POOL_LABEL, USUAL_TIME_MS
-from ffd.core.model import Node, _BatchPool
+from ffd.core.model import BatchPool, Node
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.slurm import commands, layout, protocol, sbatch
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
 
 _NODE = Node(LOGIN_POOL, cpu_millis=1000, slot_count=1, memory_bytes=UNKNOWN_BYTES, labels={POOL_LABEL: LOGIN_POOL})
-POOL = Pool(_BatchPool(LOGIN_POOL, _NODE, 1, USUAL_TIME_MS), (), "", frozenset(), 1, False, 0)
+POOL = Pool(BatchPool(LOGIN_POOL, _NODE, 1, USUAL_TIME_MS), (), "", frozenset(), 1, False, 0)
 _OFFLINE = re.compile(r"(?is)cannot (resolve|set up) the Python.*(connect|dns error|timed out|failed to fetch)")
 
 

@@ -38,7 +38,7 @@ from ffd.core.cluster.batch_pools import (
     usable_ms,
 )
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import BatchWaiting
 from ffd.core.model import Node
 from ffd.core.role_request import RoleRequest
 from ffd.core.spec import Gang, Resources
@@ -80,12 +80,12 @@ class Plan:
     claimed: set[str] = field(default_factory=set)
     next_job: Size | None = None
     limit: str = ""
-    next_for: _BatchWaiting | None = None
+    next_for: BatchWaiting | None = None
     is_optimistic: bool = False  # whether a smaller job should replace `next_job` if it has to wait
     any_model: set[GroupKey] = field(default_factory=set)  # the value of `Refusals.any_model` for the next plan
 
 
-def key_of(waiting: _BatchWaiting) -> GroupKey:
+def key_of(waiting: BatchWaiting) -> GroupKey:
     return waiting.node_kind, waiting.resources, waiting.gang
 
 
@@ -107,7 +107,7 @@ class Refusals:
     oversized: set[GroupKey] = field(default_factory=set)
     any_model: set[GroupKey] = field(default_factory=set)
 
-    def add(self, waiting: _BatchWaiting, size: Size, pool: Pool) -> None:
+    def add(self, waiting: BatchWaiting, size: Size, pool: Pool) -> None:
         """Note that Slurm has refused a job as too large."""
         least = _size(_smallest(waiting), 1, 0, pool)
         is_larger = size.node != least.node or max(size.nodes_count, size.max_nodes_count) > least.nodes_count
@@ -116,7 +116,7 @@ class Refusals:
 
 
 def plan(
-    demand: Sequence[_BatchWaiting],
+    demand: Sequence[BatchWaiting],
     pools: Mapping[str, Pool],
     held: Sequence[Holding],
     free_jobs: int,
@@ -171,13 +171,13 @@ def plan(
     return result
 
 
-def _has_choice_of_model(waiting: _BatchWaiting, pool: Pool) -> bool:
+def _has_choice_of_model(waiting: BatchWaiting, pool: Pool) -> bool:
     if not waiting.accepts_substitutes or not pool.any_model.groups:
         return False
     return pool.any_model.has_substitute_for(_size(waiting, 1, 0, pool).node)
 
 
-def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice: bool) -> list[Holding]:
+def _with_suitable_model(jobs: list[Holding], waiting: BatchWaiting, has_choice: bool) -> list[Holding]:
     """Return the jobs whose GPU model suits `waiting`, a group of pending gangs, best first.
 
     A job asks Slurm either for one specific model or for any model. Gangs that need the specific model can use only the
@@ -194,7 +194,7 @@ def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice
     return [job for job in jobs if job.size.takes_any_model] + usual
 
 
-def as_elastic(waiting: _BatchWaiting, demand: Sequence[_BatchWaiting]) -> _BatchWaiting | None:
+def as_elastic(waiting: BatchWaiting, demand: Sequence[BatchWaiting]) -> BatchWaiting | None:
     """Return the elastic group that replaced a full-size group in `demand` after its `gang.wait` ended, or None."""
     if any(key_of(each) == key_of(waiting) for each in demand):
         return None
@@ -203,12 +203,12 @@ def as_elastic(waiting: _BatchWaiting, demand: Sequence[_BatchWaiting]) -> _Batc
     return full_keys.get(key_of(waiting))
 
 
-def _smallest(waiting: _BatchWaiting) -> _BatchWaiting:
+def _smallest(waiting: BatchWaiting) -> BatchWaiting:
     gang = waiting.gang
     return replace(waiting, gang=replace(gang, replicas=gang.min_replicas)) if gang.min_replicas else waiting
 
 
-def _claim(waiting: _BatchWaiting, held: Sequence[Holding], claimed: set[str]) -> tuple[int, dict[str, int]]:
+def _claim(waiting: BatchWaiting, held: Sequence[Holding], claimed: set[str]) -> tuple[int, dict[str, int]]:
     """Add the upcoming jobs that a group of gangs needs to `claimed`.
 
     Return the number of gangs that still have no job, and the idle nodes that the first of them can use.
@@ -226,7 +226,7 @@ def _claim(waiting: _BatchWaiting, held: Sequence[Holding], claimed: set[str]) -
     return left_count, idle
 
 
-def _usable_idle(waiting: _BatchWaiting, held: Sequence[Holding], claimed: set[str]) -> dict[str, int]:
+def _usable_idle(waiting: BatchWaiting, held: Sequence[Holding], claimed: set[str]) -> dict[str, int]:
     """Return the idle nodes that can hold a part of a gang, with the number of replicas for each.
 
     If they could hold all of it, the scheduler has a reason not to use them, so they do not count.
@@ -245,7 +245,7 @@ def _usable_idle(waiting: _BatchWaiting, held: Sequence[Holding], claimed: set[s
     )
 
 
-def _gangs_in(size: Size, waiting: _BatchWaiting, spare_count: int = 0) -> int:
+def _gangs_in(size: Size, waiting: BatchWaiting, spare_count: int = 0) -> int:
     """Return how many gangs fit in a job, together with room for `spare_count` replicas elsewhere."""
     if type(waiting.resources) is RoleRequest:
         bins = pack(size.node, waiting.resources, waiting.gang)
@@ -256,7 +256,7 @@ def _gangs_in(size: Size, waiting: _BatchWaiting, spare_count: int = 0) -> int:
     return (per_node * size.nodes_count + spare_count) // replicas
 
 
-def _size(waiting: _BatchWaiting, count: int, spare_count: int, pool: Pool) -> Size:
+def _size(waiting: BatchWaiting, count: int, spare_count: int, pool: Pool) -> Size:
     """Return the size of a job for `count` gangs, minus the `spare_count` replicas that already have room."""
     gang = replace(waiting.gang, replicas=count * waiting.gang.replicas - spare_count)
     bins = pack(pool.offer.node, waiting.resources, gang)
@@ -267,7 +267,7 @@ def _has_room(size: Size, pool: Pool, room: Fraction) -> bool:
     return 0 < size.nodes_count <= pool.offer.max_nodes_count and _share(size.node, pool) * size.nodes_count <= room
 
 
-def _largest_size(waiting: _BatchWaiting, count: int, spare_count: int, pool: Pool, room: Fraction) -> Size | None:
+def _largest_size(waiting: BatchWaiting, count: int, spare_count: int, pool: Pool, room: Fraction) -> Size | None:
     """Return the largest job size for up to `count` gangs that the pool has room for, or None.
 
     Gangs share a job only if they fit on one node, within the GPUs that a job for one gang would get.
@@ -278,7 +278,7 @@ def _largest_size(waiting: _BatchWaiting, count: int, spare_count: int, pool: Po
     return next((size for size in sizes if _has_room(size, pool, room)), None)
 
 
-def _with_node_range(least: Size, waiting: _BatchWaiting, spare_count: int, pool: Pool, room: Fraction) -> Size:
+def _with_node_range(least: Size, waiting: BatchWaiting, spare_count: int, pool: Pool, room: Fraction) -> Size:
     """Let Slurm add as many nodes to an elastic gang's smallest job as are free when it starts."""
     if not is_divisible(waiting.resources, waiting.gang):
         return least
@@ -327,7 +327,7 @@ def _share(part: Node, pool: Pool) -> Fraction:
     return Fraction(part.gpu_count, whole.gpu_count) if part.gpu_count else Fraction(part.slot_count, whole.slot_count)
 
 
-def _times_ms(waiting: _BatchWaiting, pool: Pool) -> tuple[int, int]:
+def _times_ms(waiting: BatchWaiting, pool: Pool) -> tuple[int, int]:
     """Return the time to request, and the shortest acceptable time or 0.
 
     The time is the pool's maximum, so that later tasks can use the job too. A job that ends early is not billed for it.

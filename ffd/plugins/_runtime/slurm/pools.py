@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ffd.core.cluster.batch_pools import POOL_LABEL, UNLIMITED_MS
-from ffd.core.model import Node, _BatchPool
+from ffd.core.model import BatchPool, Node
 from ffd.errors import WrongSettings
 from ffd.plugins._runtime.gpu_models import product_name, short_model
 from ffd.plugins._runtime.slurm.commands import SlurmNode
@@ -64,7 +64,7 @@ class Pool(NamedTuple):
         any_model: Empty if its jobs always name their GPU model.
     """
 
-    offer: _BatchPool
+    offer: BatchPool
     options: tuple[str, ...]
     gres: str
     hosts: frozenset[str]
@@ -144,7 +144,7 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
         options = (f"--partition={partition}", *table.sbatch)
         gres = f"gpu:{gres_type}" if gres_type else "gpu"
         is_exclusive = same[0].is_exclusive or "--exclusive" in table.sbatch
-        offer = _BatchPool(table.name, template, count, time_ms, gpu_count if is_exclusive else 0)
+        offer = BatchPool(table.name, template, count, time_ms, gpu_count if is_exclusive else 0)
         pools.append(
             Pool(offer, options, gres, hosts, total_count, is_exclusive, same[0].max_mib_per_cpu, table.request_memory)
         )

@@ -23,9 +23,9 @@ from msgspec.structs import replace
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd.core.cluster.batch_pools import SBATCH_POOL
-from ffd.core.effects import Artifact, Launch, Waiting, _BatchWaiting
+from ffd.core.effects import Artifact, BatchWaiting, Launch, Waiting
 from ffd.core.model import AttemptId, Node
-from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited, _BatchPoolsReported
+from ffd.core.reports import AnyReport, BatchPoolsReported, InventoryReported, ReplicaExited
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.host.atomic_file import replace_file
 from ffd.plugins import checksums
@@ -149,7 +149,7 @@ class SlurmRuntime:
         self._failure: BaseException | None = None
         self._reports: Reports = []
         self._nodes: tuple[Node, ...] = ()  # as last reported
-        self._pools = _BatchPoolsReported(())
+        self._pools = BatchPoolsReported(())
         self._is_stale = False
         self._has_news = asyncio.Event()
 
@@ -263,10 +263,10 @@ class SlurmRuntime:
         self._preparations.keep_only(pending | replicas.awaited_images())
         allocations.wake()
 
-    def batch_pools(self) -> _BatchPoolsReported:
+    def batch_pools(self) -> BatchPoolsReported:
         allocations = self._open_parts.allocations
         note = "; ".join(filter(None, (self._preparations.note(), allocations.note())))
-        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.health.pools()), note)
+        self._pools = BatchPoolsReported(tuple(pool.offer for pool in allocations.health.pools()), note)
         return self._pools
 
     def degraded(self) -> str:
@@ -439,8 +439,8 @@ class SlurmRuntime:
         return self._open_parts.replicas.live() + self._scripts.live()
 
 
-def _for_allocations(demand: Sequence[Waiting]) -> list[_BatchWaiting]:
-    return [each for each in demand if isinstance(each, _BatchWaiting) and each.pool != SBATCH_POOL.name]
+def _for_allocations(demand: Sequence[Waiting]) -> list[BatchWaiting]:
+    return [each for each in demand if isinstance(each, BatchWaiting) and each.pool != SBATCH_POOL.name]
 
 
 async def _nodes_of_cluster(copy_path: str, with_hidden: bool) -> list[commands.SlurmNode]:

@@ -22,7 +22,7 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
-from ffd.core.reports import AnyReport, _NvlinkUnavailable
+from ffd.core.reports import AnyReport, NvlinkUnavailable
 from ffd.core.spec import Resources
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes.claims import compute_domains
@@ -217,7 +217,7 @@ class DeviceRequests:
             obstacle = await self._domains.obstacle(launch, namespace, nodes)
         # With a preferred topology, the nodes may have no NVLink between them anyway.
         if obstacle and any("nvlink" in node.labels for node in nodes.values()):
-            self._report(_NvlinkUnavailable(launch.attempt, f"the gang has no ComputeDomain, because {obstacle}"))
+            self._report(NvlinkUnavailable(launch.attempt, f"the gang has no ComputeDomain, because {obstacle}"))
         return {} if obstacle else dict.fromkeys(names, self._domains.template_name(launch))
 
     def _requests(self, node: str, request: Resources) -> dict[str, Request]:

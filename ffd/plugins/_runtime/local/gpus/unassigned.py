@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 from ffd.core.effects import Launch
-from ffd.core.reports import _WarningFound
+from ffd.core.reports import WarningFound
 from ffd.plugins._runtime.local.prepare import HostContext, assigned_gpus
 from ffd.plugins._runtime.local.processes import variable_of
 from ffd.plugins._runtime.local.records import Key
@@ -27,7 +27,7 @@ class AssignmentCheck:
         self._host = host
         self._warned: set[Key] = set()
 
-    def check(self, replicas: Iterable[Replica], pids: Mapping[Key, Iterable[int]]) -> list[_WarningFound]:
+    def check(self, replicas: Iterable[Replica], pids: Mapping[Key, Iterable[int]]) -> list[WarningFound]:
         """Return the new warnings. On Slurm, whose workers cannot report one, write them to the replicas' logs."""
         self._warned.intersection_update(pids)
         warnings = []
@@ -45,7 +45,7 @@ class AssignmentCheck:
                 with suppress(OSError), open(f"{replica.own}.log", "a", encoding="utf-8") as log:
                     log.write(f"ffd: warning: {text}\n")
             else:
-                warnings.append(_WarningFound(attempt, "unassigned GPU", text))
+                warnings.append(WarningFound(attempt, "unassigned GPU", text))
         return warnings
 
     def _find_value(self, launch: Launch, rank: int, pids: Iterable[int]) -> str:

@@ -24,7 +24,7 @@ from ffd._portable.masker import mask_file
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.packed_env import metric_output_key
-from ffd.core.reports import AnyReport, ReplicaExited, ReplicaStarted, _DoubtFound, _JobSubmitted
+from ffd.core.reports import AnyReport, DoubtFound, JobSubmitted, ReplicaExited, ReplicaStarted
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.submitted import doubt_about_edits, find_edits
@@ -136,7 +136,7 @@ class ScriptJob:
 
     def _report_job_id(self) -> None:
         if self.record.history is not None:
-            self._context.report(_JobSubmitted(self.record.attempt, self.record.history.id))
+            self._context.report(JobSubmitted(self.record.attempt, self.record.history.id))
 
     def stop(self) -> None:
         self._stop.set()
@@ -308,7 +308,7 @@ class ScriptJob:
         if edited and (submitted := self._launch.submitted):
             edited = await self._context.disk.run(note_edits_in_queue, submitted, self._shared_prefix, edited)
         if doubt := doubt_about_edits([file.name or file.path for file in edited]):
-            self._context.report(_DoubtFound(self.record.attempt, doubt))
+            self._context.report(DoubtFound(self.record.attempt, doubt))
 
     async def _check_successors(self, history: History) -> Doubts:
         """Return a doubt for the exit report if the script has submitted a job that outlasts it."""
@@ -318,7 +318,7 @@ class ScriptJob:
         doubt = new_doubt("unfollowed_job", successor_text(job_ids or self.record.submitted))
         await self._log.note(f"warning: {doubt.text}")
         if job_ids is None or history.result().code != 0:  # A guess must not fail the task.
-            self._context.report(_DoubtFound(self.record.attempt, doubt))
+            self._context.report(DoubtFound(self.record.attempt, doubt))
             return ()
         return (doubt,)
 
