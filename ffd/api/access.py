@@ -551,8 +551,11 @@ class Access(RequestContext, frozen=True):
         others = [allocation for allocation in page.holds if not self.may_use(allocation.project)]
         if not others:
             return page
-        gpus = tuple(sorted(gpu for allocation in others for gpu in allocation.gpus))
-        merged = HoldPage(replica_count=sum(allocation.replica_count for allocation in others), gpus=gpus)
+        merged = HoldPage(
+            replica_count=sum(allocation.replica_count for allocation in others),
+            gpus=tuple(sorted(gpu for allocation in others for gpu in allocation.gpus)),
+            gpu_millis=sum(allocation.gpu_millis for allocation in others),
+        )
         return NodeDetail(node=page.node, holds=(*own, merged))
 
     async def node_failures(self, since_at_ms: int) -> NodeFailureReport:

@@ -502,7 +502,7 @@ class NodePage(Page, frozen=True, kw_only=True):
 class HoldPage(Page, frozen=True, kw_only=True):
     """The resources that one attempt holds on one node.
 
-    `replica_count` and `gpus` cover only this node. An entry with an empty `workflow` sums up all attempts that the
+    The replicas and GPUs are only those on this node. An entry with an empty `workflow` sums up all attempts that the
     caller has no permission to see.
     """
 
@@ -515,6 +515,7 @@ class HoldPage(Page, frozen=True, kw_only=True):
     replica_count: int = 0
     gpus: tuple[int, ...] = ()
     since_at_ms: int = 0  # when the attempt was admitted
+    gpu_millis: int = 0  # less than 1,000 for each of `gpus` if the attempt has a fraction of a GPU
 
 
 class NodeDetail(Page, frozen=True, kw_only=True):

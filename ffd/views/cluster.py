@@ -49,7 +49,7 @@ from ffd.core.queue.groups import (
 from ffd.core.quota.admission import allowed_models, check_gang
 from ffd.core.quota.tenant_rules import project_of
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.resources import GPU_MILLIS, amounts_on
+from ffd.core.resources import GPU_MILLIS, amounts, amounts_on
 from ffd.core.role_request import on_nodes, parts_of, task_request
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
@@ -138,6 +138,7 @@ def node_detail(state: State, name: str, now_ms: int = 0, is_visible: IsVisible 
     for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
         if places:
+            _, ask = on_nodes(state.resources_of(attempt, live), running.places, (name,))
             holds.append(
                 HoldPage(
                     workflow=live.row.handle,
@@ -149,6 +150,7 @@ def node_detail(state: State, name: str, now_ms: int = 0, is_visible: IsVisible 
                     replica_count=len(places),
                     gpus=tuple(sorted(gpu for place in places for gpu in place.gpus)),
                     since_at_ms=running.admitted_at_ms,
+                    gpu_millis=amounts(ask, len(places)).get("gpus", 0),
                 )
             )
     return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))

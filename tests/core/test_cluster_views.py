@@ -13,7 +13,7 @@ from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.errors import Refusal
-from ffd.testing.builders import gpus, rack, spec, submit, task
+from ffd.testing.builders import gpus, nodes, rack, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views import cluster as cluster_views
 from ffd.views.cluster import drain_page, gpu_pages, node_detail, node_pages, queue_pages
@@ -273,3 +273,15 @@ def test_explanation_lists_cordoned_nodes() -> None:
     world.send(Cordon(nodes=("h2", "a1"), by="ann", why="disk"))
     headline = explain(world.state, 1, "next", -1, world.now_ms).headline
     assert "(h2 cordoned by ann: disk)" in headline
+
+
+def test_a_cordon_or_drain_without_a_reason_keeps_the_earlier_one() -> None:
+    world = Cluster(nodes(1))
+    for command, expected in [
+        (Cordon(nodes=("n1",), by="ann", why="RMA"), "cordoned by ann: RMA"),
+        (Cordon(nodes=("n1",), by="bob"), "cordoned by ann: RMA"),
+        (Drain(nodes=("n1",), by="bob"), "drained by bob: RMA"),
+        (Drain(nodes=("n1",), by="bob", why="fan"), "drained by bob: fan"),
+    ]:
+        world.send(command)
+        assert node_detail(world.state, "n1").node.why == expected

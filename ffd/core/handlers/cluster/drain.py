@@ -37,13 +37,17 @@ def drain_now(context: StepContext, names: tuple[str, ...], command: Drain | Pla
     """Cordon the nodes, and preempt the attempts that run on them.
 
     `command` is the user's request, or a scheduled drain that is now due. Its grace period overrides the tasks' own.
+    Without a reason, it keeps that of a node's cordon.
     """
     for name in names:
         health = context.state.health.mark(name)
-        has_new_user_or_reason = (health.by, health.why) != (command.by, command.why)
+        reason = command.why
+        if health.cordoned and not reason:
+            reason = health.why
+        has_new_user_or_reason = (health.by, health.why) != (command.by, reason)
         # Even for a node that is already draining, the event clears a scheduled drain and updates the user and reason.
         if not health.draining or health.planned_drain or has_new_user_or_reason:
-            context.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
+            context.emit(ev.NodeCordoned(name, command.by, reason, draining=True))
 
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""

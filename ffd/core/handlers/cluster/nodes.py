@@ -32,12 +32,17 @@ _MAX_SUGGESTION_CANDIDATES = 10_000  # node names to compare with a misspelled n
 
 
 def cordon(context: StepContext, command: Cordon) -> None:
-    """Stop placing new work on the selected nodes. Cordoning a node again updates who cordoned it and why."""
+    """Stop placing new work on the selected nodes.
+
+    Cordoning a node again updates who cordoned it and why. Without a new reason, an earlier one stays, with its author.
+    """
     names = _select_or_respond(context, command, command.why)
     if names is None:
         return
     for name in names:
         health = context.state.health.mark(name)
+        if health.cordoned and health.why and not command.why:
+            continue
         if not health.cordoned or (health.by, health.why) != (command.by, command.why):
             context.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
     _respond_done(context, command, names)

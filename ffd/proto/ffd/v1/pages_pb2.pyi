@@ -674,7 +674,7 @@ class NodeProblemPage(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., evidence: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ..., is_overridden: bool = ...) -> None: ...
 
 class HoldPage(_message.Message):
-    __slots__ = ("workflow", "project", "task", "item", "attempt", "state", "replica_count", "gpus", "since_at_ms")
+    __slots__ = ("workflow", "project", "task", "item", "attempt", "state", "replica_count", "gpus", "since_at_ms", "gpu_millis")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -684,6 +684,7 @@ class HoldPage(_message.Message):
     REPLICA_COUNT_FIELD_NUMBER: _ClassVar[int]
     GPUS_FIELD_NUMBER: _ClassVar[int]
     SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    GPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     project: str
     task: str
@@ -693,7 +694,8 @@ class HoldPage(_message.Message):
     replica_count: int
     gpus: _containers.RepeatedScalarFieldContainer[int]
     since_at_ms: int
-    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., state: _Optional[str] = ..., replica_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ...) -> None: ...
+    gpu_millis: int
+    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., state: _Optional[str] = ..., replica_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ..., gpu_millis: _Optional[int] = ...) -> None: ...
 
 class NodeDetail(_message.Message):
     __slots__ = ("node", "holds")
