@@ -14,7 +14,7 @@ from ffd.core.model import Node, Use
 from ffd.core.pages import ReservationPage
 from ffd.core.policy import Policy
 from ffd.core.resources import capacity_of
-from ffd.core.spec import Resources, Timeouts
+from ffd.core.spec import Gang, Resources, Timeouts
 from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views.cluster import gpu_pages, node_detail, node_pages
@@ -238,3 +238,22 @@ def test_the_classes_always_add_up_and_reading_them_changes_nothing(seed):
         return cluster.lines()
 
     assert play(reads=True) == play(reads=False)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_why_blames_a_missing_timeout_only_if_it_names_a_task_without_one(seed):
+    rng = random.Random(seed)
+    cluster = cluster_of(nodes(2, gpu_count=8, gpu_type="H100"), overtakes_count=rng.choice([1, 2, 100]))
+    timeouts = [Timeouts(), Timeouts(run_ms=100 * HOUR_MS)]
+    start(cluster, "service", gpus(1))
+    start(cluster, "timed", gpus(8), timeouts=timeouts[1])
+    start(cluster, "gang", gpus(8), gang=Gang(2))
+    for number in range(rng.randint(0, 3)):
+        start(cluster, f"later{number}", gpus(2), timeouts=rng.choice(timeouts))
+    cluster.run(rng.choice([1_000, 120_000, 30 * HOUR_MS]))
+
+    for cancelled in (1, 4, 5, 6):
+        cluster.send(Cancel(workflow=cancelled))
+        cluster.run(rng.choice([0, 1_000, 120_000]))
+        page = explain(cluster.state, 3, "t", 0, cluster.now_ms)
+        assert ("has no timeout" in page.answer.when) == any(not holder.ends_at_ms for holder in page.holders)

@@ -12,6 +12,7 @@ from ffd.core.queue.groups import (
 from ffd.core.scheduler.backfill import (
     Reservation,
 )
+from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core.scheduler.node_expiry import reserve_before_expiry
 from ffd.core.scheduler.queue_order import head_of
 from ffd.core.scheduler.recovery_holds import (
@@ -101,6 +102,10 @@ def with_start(exam: Examination, check: Check) -> Check:
             # Resources will be free sooner than planned, but backfilled gangs may use them until the planned time.
             plan = earliest
             is_first = False
+        elif earliest is not None and _is_unknown_start_outdated(exam, plan):
+            plan = plan._replace(counts_on=earliest.counts_on)
+        if plan is not exam.reservation:
+            exam.holders = holders_for(exam.state, plan, exam.visibility, exam.now_ms) or exam.holders
     exam.start = start_forecast(
         exam.state,
         exam.subject,
@@ -113,6 +118,16 @@ def with_start(exam: Examination, check: Check) -> Check:
     exam.findings.start = exam.start
     facts = {**check.facts, "start_at_ms": exam.start.at_ms}
     return replace(check, detail=f"{check.detail}; {exam.start.text}", facts=facts)
+
+
+def _is_unknown_start_outdated(exam: Examination, plan: Reservation) -> bool:
+    """Return whether a reservation has no start time, although its attempts without an estimate have ended.
+
+    The gang may then wait for an attempt that has overtaken it, which the reservation does not list.
+    """
+    running = [attempt for attempt in plan.counts_on if exam.state.is_live(attempt)]
+    ends_at_ms = max((end_at_ms(exam.state, attempt, exam.now_ms) for attempt in running), default=0)
+    return ends_at_ms < FOREVER_MS <= plan.start_at_ms
 
 
 def _own_hold(exam: Examination) -> Hold | None:
