@@ -319,7 +319,7 @@ class OfNodes(Command, frozen=True, kw_only=True):
 class Cordon(OfNodes, frozen=True, kw_only=True):
     """An idempotent request to stop placing new work on nodes.
 
-    Running work continues. `why` is the operator's reason. Cordoning a node again replaces the stored reason.
+    Running work continues. `why` is the operator's reason. Without one, a cordoned node keeps its earlier reason.
     """
 
     why: str = ""
@@ -368,11 +368,13 @@ class SetQuota(Command, frozen=True, kw_only=True):
         changes: Maps each resource to the `Quota` fields to set, or to None to remove the resource's quota. A field
             value of None unsets that field.
         replace: Whether to remove the quotas of resources that are not in `changes`.
+        if_exists: Whether each resource in `changes` must already have a quota, or must have none. None accepts both.
     """
 
     tenant: str
     changes: dict[str, dict[str, int | None] | None]
     replace: bool = False
+    if_exists: bool | None = None
 
 
 class RemoveTenant(Command, frozen=True, kw_only=True):

@@ -30,6 +30,7 @@ GPUS_PER_USER: Final = "gpus-per-user"  # a quota, in the unit of `gpus`, that n
 GPU_MILLIS: Final = 1_000
 GPU_SLICES = 7  # number of compute slices in a GPU that is partitioned with MIG
 MAX_AMOUNT = 2.0**60  # applies to every resource, in the resource's unit
+MIN_BYTE_COUNT: Final = 1 << 20  # of a size that is typed without a unit
 
 
 def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
@@ -144,6 +145,11 @@ def _capacity_of(node: Node) -> dict[str, int]:
     return {resource: amount for resource, amount in totals.items() if amount}
 
 
+def _is_byte_count(text: str) -> bool:
+    """Return whether `text` is a size without a unit. A number such as 512 is far too small, so it lacks its unit."""
+    return text.isascii() and text.isdecimal() and (int(text) == 0 or int(text) >= MIN_BYTE_COUNT)
+
+
 def parse_amount(resource: str, value: Any) -> int:
     """Parse a user-supplied amount into the resource's internal unit. Raise `Refusal` if the value is invalid."""
     from ffd.compiler.scalars import InvalidScalar, size_bytes  # slow import
@@ -154,7 +160,7 @@ def parse_amount(resource: str, value: Any) -> int:
         hint = "specify the new total; relative amounts such as +64 work only in what-if queries and simulations"
         raise Refusal(f"{resource[:80]}: {value[:80]!r} is not a valid amount", field=field, hint=hint)
     try:
-        if resource in BYTES and isinstance(value, str):
+        if resource in BYTES and isinstance(value, str) and not _is_byte_count(value):
             return size_bytes(value)
         number = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else -1.0
         scaled = number if resource in COUNTS or resource in BYTES else number * 1_000
@@ -163,7 +169,7 @@ def parse_amount(resource: str, value: Any) -> int:
     except (ValueError, OverflowError):
         pass
     except InvalidScalar as error:
-        raise Refusal(f"{resource[:80]}: {error.message}", field=field) from None
+        raise Refusal(f"{resource[:80]}: {error.message}", field=field, hint=error.hint) from None
     is_text = isinstance(value, str) and resource not in BYTES
     hint = "use no separator or suffix: write 20000, not 20,000 or 20k" if is_text else ""
     expected = "a non-negative number with at most three decimal places"

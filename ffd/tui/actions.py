@@ -7,12 +7,14 @@ with warnings has several lines.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rich.text import Text
 
 from ffd.core.model import TERMINAL
 from ffd.core.pages import DrainPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
+from ffd.core.resources import in_units, parse_amount
 from ffd.display import formatting, terminal
 from ffd.display.budgets import awaited_after_drain
 from ffd.display.changed_run import changed_run_text
@@ -25,7 +27,6 @@ if TYPE_CHECKING:
     from ffd.core.commands import Done, NodesMarked
 
 STOPS_SHOWN = 8
-MIB = 1 << 20
 
 
 class Action(NamedTuple):
@@ -258,6 +259,7 @@ class Remedy(NamedTuple):
     question: str
     verb: str  # the required permission
     apply: Callable[[Client, str], Awaitable[str]]  # takes the client and a workflow reference
+    preview: Callable[[Client, str], Awaitable[Sequence[Text]]] | None  # takes the same
 
 
 def remedies(page: Explain) -> dict[int, Remedy]:
@@ -272,8 +274,9 @@ def remedies(page: Explain) -> dict[int, Remedy]:
         if what_if.outcome == "starts" and len(keys) == 1 and (key := keys.pop()) in APPLY:
             permission, apply = APPLY[key]
             question = f"Set {' and '.join(what_if.changes)}? {page.subject} would start now."
-            question += " This can stop running tasks." if key in ("priority", "quota") else ""
-            by_number[number] = Remedy(question, permission, _with_changes(apply, what_if.changes))
+            question += " This can stop running tasks." if key == "priority" else ""
+            preview = partial(_preview_quotas, what_if.changes) if key == "quota" else None
+            by_number[number] = Remedy(question, permission, _with_changes(apply, what_if.changes), preview)
     return by_number
 
 
@@ -298,26 +301,43 @@ async def _apply_uncordon(client: Client, ref: str, key: str, value: str) -> Seq
 
 
 async def _apply_quota(client: Client, ref: str, key: str, value: str) -> Sequence[str]:
-    """Raise the quotas that apply to the workflow `ref` by the amount that `ffd why` suggested.
+    warnings: list[str] = []
+    for tenant, change in await _raised_quotas(client, ref, key, value):
+        warnings += await client.preview_quota(tenant, change)
+        await client.set_quota(tenant, change)
+    return warnings
 
-    `key` names the resource, e.g. `quota.gpus`, and `value` is the increase, e.g. `+8`.
 
-    This raises the nominal quota (the amount usable without borrowing) at every level of the project's path. For the
-    project `research/llm`, these levels are the tenants `/`, `research` and `research/llm`. Tenants that have no
-    nominal quota for the resource are skipped.
+async def _preview_quotas(changes: Sequence[str], client: Client, ref: str) -> list[Text]:
+    """Name the tasks that the suggested `changes` of quotas would stop."""
+    steps = []
+    for change in changes:
+        key, _, value = change.partition("=")
+        steps += await _raised_quotas(client, ref, key, value)
+    lines = [warning for tenant, change in steps for warning in await client.preview_quota(tenant, change)]
+    if len(steps) > 1:  # The daemon previews one change at a time.
+        lines.append(f"together, the {len(steps)} changes can preempt tasks that are not named here")
+    return [_state_styles.line((line, _state_styles.WARNING)) for line in lines or ["no task would be preempted now"]]
+
+
+async def _raised_quotas(client: Client, ref: str, key: str, value: str) -> list[tuple[str, dict[str, Any]]]:
+    """List the tenants and changes that raise the quotas of the workflow `ref` as `ffd why` suggested.
+
+    `key` names the resource, e.g. `quota.gpus`, and `value` is the increase, e.g. `+8`. It applies to the nominal quota
+    of the workflow's project and of each ancestor that has one, from the root downward.
     """
     resource = key.removeprefix("quota.")
-    increase = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])
-    levels = (await client.get(ref)).project.split("/")
-    for depth in range(len(levels) + 1):
-        tenant = "/".join(levels[:depth]) or "/"
-        for quota in await client.quotas(tenant):
-            if quota.tenant == tenant and quota.resource == resource and quota.nominal is not None:
-                nominal = quota.nominal + increase
-                await client.set_quota(
-                    tenant, {resource: {"nominal": int(nominal) if nominal == int(nominal) else nominal}}
-                )
-    return ()
+    increase = parse_amount(resource, value.removeprefix("+"))
+    parents = {page.tenant: page.parent for page in await client.tenants()}
+    quotas = {page.tenant: page.nominal for page in await client.quotas() if page.resource == resource}
+    steps = []
+    tenant = (await client.get(ref)).project
+    while tenant:
+        if (nominal := quotas.get(tenant)) is not None:
+            raised = in_units(resource, parse_amount(resource, nominal) + increase)
+            steps.append((tenant, {resource: {"nominal": raised}}))
+        tenant = parents.get(tenant, "")
+    return steps[::-1]
 
 
 Apply = Callable[["Client", str, str, str], Awaitable[Sequence[str]]]  # returns the warnings

@@ -16,11 +16,11 @@ from ffd.protocol.role_shapes import RoleBinding
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
-        ("gpus=64", {"gpus": {"nominal": 64, "borrow_max": 0, "lend_max": None}}),
-        ("gpus=64 gpus.borrow=16", {"gpus": {"nominal": 64, "borrow_max": 16, "lend_max": None}}),
-        ("gpus=64 gpus.borrow=any gpus.lend=8", {"gpus": {"nominal": 64, "borrow_max": None, "lend_max": 8}}),
-        ("gpus/H100.nominal=32", {"gpus/H100": {"nominal": 32}}),
-        ("gpus/1g.10gb=3", {"gpus/1g.10gb": {"nominal": 3, "borrow_max": 0, "lend_max": None}}),
+        ("gpus=64", {"gpus": {"nominal": "64", "borrow_max": 0, "lend_max": None}}),
+        ("gpus=64 gpus.borrow=16", {"gpus": {"nominal": "64", "borrow_max": "16", "lend_max": None}}),
+        ("gpus=64 gpus.borrow=any gpus.lend=8", {"gpus": {"nominal": "64", "borrow_max": None, "lend_max": "8"}}),
+        ("gpus/H100.nominal=32", {"gpus/H100": {"nominal": "32"}}),
+        ("gpus/1g.10gb=3", {"gpus/1g.10gb": {"nominal": "3", "borrow_max": 0, "lend_max": None}}),
         ("memory.lend=all memory=2Ti", {"memory": {"nominal": "2Ti", "borrow_max": 0, "lend_max": None}}),
         ("cpus.lend=all", {"cpus": {"lend_max": None}}),
         ("gpus=1.5 pods=none", {"gpus": {"nominal": "1.5", "borrow_max": 0, "lend_max": None}, "pods": None}),

@@ -115,7 +115,9 @@ def test_suggested_quota_increase_applies_to_the_tenant_with_the_quota(dashboard
 
     async def steps(driver: Driver) -> None:
         await driver.press("w")
-        await driver.press("1", "y")
+        await driver.press("1")
+        assert "preempts 1 task: sim.3/step in robotics" in driver.screen() and not client.calls
+        await driver.press("y")
 
     run_steps(dashboard, steps)
     assert client.calls == [("set_quota", "research", {"gpus": {"nominal": 3_232}})]

@@ -26,7 +26,7 @@ async def _node_failures(call: Call) -> NodeFailureReport:
 
 
 async def gpus(call: Call) -> schemas.GpuList:
-    return schemas.GpuList(await call.access.engine.gpus(call.access.may_use))
+    return schemas.GpuList(await call.shared("gpus", lambda: call.access.engine.gpus(call.access.may_use)))
 
 
 async def _idle_gpus(call: Call) -> IdleReport:
@@ -92,7 +92,10 @@ CLUSTER_ROUTES: tuple[Route, ...] = (
         "GET", PREFIX + "/node-failures", "node_failures", "List the nodes that failed most", _node_failures,
         NodeFailureReport, schemas.ListNodeFailures,
     ),
-    Route("GET", PREFIX + "/gpus", "gpus", "List GPU capacity and allocation by model", gpus, schemas.GpuList),
+    Route(
+        "GET", PREFIX + "/gpus", "gpus", "List GPU capacity and allocation by model", gpus, schemas.GpuList,
+        preference="shared",
+    ),
     Route(
         "GET", PREFIX + "/gpus/idle", "idle_gpus", "List allocated GPUs that do nothing", _idle_gpus, IdleReport,
         schemas.ListIdleGpus,

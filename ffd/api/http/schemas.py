@@ -53,8 +53,17 @@ class ListNodeFailures(Query):
     since_at_ms: Int = 0
 
 
+class ListQuotas(Query):
+    """With `text`, the response also has each quota's amounts as `ffd quota ls` prints them."""
+
+    text: bool = False
+
+
 class GetUsage(Query):
+    """The period starts at `since_at_ms`, or the duration `since` before now, such as `7d`."""
+
     since_at_ms: Int = 0
+    since: str = ""
     by: tuple[str, ...] = ()
     project: str = ""
     until_at_ms: Int = 0
@@ -380,11 +389,13 @@ class QuotaBody(Body):
     The budgets `gpu-hours/week` and `gpu-hours/month` take an amount, or an object with `nominal`, `preempt` or
     `extra` (hours that end with the period). An omitted budget is kept, and null removes it.
 
-    With `replace: false`, only the given resources and bounds change, and the response has `warnings`.
+    With `replace: false`, only the given resources and bounds change, and the response has `warnings`. With
+    `if_exists`, the change is refused unless each given resource already has a quota (true), or has none (false).
     """
 
     quotas: dict[str, Any]
     replace: bool = True
+    if_exists: bool | None = None
 
 
 class MetricsBody(Body):
@@ -509,6 +520,7 @@ class QuotaPreview(msgspec.Struct):
 class QuotaList(msgspec.Struct, omit_defaults=True):
     quotas: list[QuotaPage]
     warnings: tuple[str, ...] = ()  # about a change with `replace: false`
+    texts: tuple[dict[str, str], ...] = ()  # with `text=true`, the amounts of each of `quotas`, by field
 
 
 class ShareList(msgspec.Struct):

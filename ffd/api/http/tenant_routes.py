@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 
 from ffd.api.http import schemas
@@ -9,6 +11,8 @@ from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.operations import tenants, usage
 from ffd.core.commands import TenantSet
 from ffd.core.pages import UsageReport
+from ffd.errors import Refusal
+from ffd.views.quota_amounts import AMOUNT_FIELDS, amount_text
 
 
 async def list_tenants(call: Call) -> schemas.TenantList:
@@ -23,9 +27,21 @@ async def list_quotas(call: Call) -> schemas.QuotaList:
     return schemas.QuotaList(await tenants.quotas(call.access, call.path.get("id", "")))
 
 
+async def list_all_quotas(call: Call) -> schemas.QuotaList:
+    reply = await list_quotas(call)
+    if call.query.text:
+        reply.texts = tuple({field: amount_text(page, field) for field in AMOUNT_FIELDS} for page in reply.quotas)
+    return reply
+
+
 async def get_usage(call: Call) -> UsageReport:
     by = [name for names in call.query.by for name in names.split(",")]
-    return await usage.usage(call.access, call.query.since_at_ms, by, call.query.project, call.query.until_at_ms)
+    since_at_ms = call.query.since_at_ms
+    if call.query.since:
+        if since_at_ms:
+            raise Refusal("since cannot be combined with since_at_ms", field="since")
+        since_at_ms = usage.period_start(call.query.since, time.time_ns() // 1_000_000)
+    return await usage.usage(call.access, since_at_ms, by, call.query.project, call.query.until_at_ms)
 
 
 async def set_tenant(call: Call) -> TenantSet:
@@ -42,9 +58,12 @@ async def preview_quota(call: Call) -> schemas.QuotaPreview:
 
 
 async def set_quota(call: Call) -> schemas.QuotaList:
-    await tenants.set_quota(call.access, call.path["id"], call.key, call.body.quotas, replace=call.body.replace)
+    body = call.body
+    await tenants.set_quota(
+        call.access, call.path["id"], call.key, body.quotas, replace=body.replace, if_exists=body.if_exists
+    )
     reply = await list_quotas(call)
-    if not call.body.replace:
+    if not body.replace:
         reply.warnings = await tenants.quota_warnings(call.access, call.path["id"])
     return reply
 
@@ -69,7 +88,10 @@ TENANT_ROUTES: tuple[Route, ...] = (
         "POST", T + "/{id:.+}/quota:preview", "preview_quota", "Name the tasks that new quotas would stop",
         preview_quota, schemas.QuotaPreview, body=schemas.QuotaBody,
     ),
-    Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, schemas.QuotaList),
+    Route(
+        "GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_all_quotas, schemas.QuotaList,
+        schemas.ListQuotas,
+    ),
     Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, schemas.ShareList),
     Route(
         "GET", PREFIX + "/usage", "usage", "Report GPU-hours by project, user or model", get_usage, UsageReport,

@@ -16,8 +16,7 @@ from ffd.api.access import Access
 from ffd.api.limits import check_name
 from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
-from ffd.core.quota.parsing import parse_preempt
-from ffd.core.resources import parse_amount
+from ffd.core.quota.parsing import parse_bound, parse_preempt
 from ffd.errors import Refusal
 from ffd.views.quota_warnings import all_quota_warnings, unused_quotas
 
@@ -85,7 +84,13 @@ async def set_tenant(
 
 
 async def set_quota(
-    access: Access, tenant: str, key: str, changes: dict[str, Any], *, replace: bool = False
+    access: Access,
+    tenant: str,
+    key: str,
+    changes: dict[str, Any],
+    *,
+    replace: bool = False,
+    if_exists: bool | None = None,
 ) -> TenantSet:
     """Change a tenant's quotas.
 
@@ -95,9 +100,12 @@ async def set_quota(
             `{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}}`. None removes a resource's quota, or a single
             bound such as `lend_max`.
         replace: If true, remove the quotas of all resources that are not in `changes`.
+        if_exists: Refuse the change unless each resource already has a quota (True), or has none (False).
     """
     fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
-    return await _send_command(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)
+    condition = {} if if_exists is None else {"if_exists": if_exists}  # Other requests keep their digests.
+    path = path_of(access, tenant)
+    return await _send_command(access, SetQuota, path, key, changes=fields, replace=replace, **condition)
 
 
 async def preview_quota(
@@ -156,11 +164,11 @@ def _quota_fields(resource: str, change: Any) -> dict[str, int | None] | None:
     if change is None:
         return None
     if not isinstance(change, dict):
-        return {"nominal": parse_amount(resource, change), "borrow_max": 0, "lend_max": None}
+        return {"nominal": parse_bound(resource, "nominal", change), "borrow_max": 0, "lend_max": None}
     fields: dict[str, int | None] = {}
     for name, value in change.items():
         if name == "preempt":
             fields[name] = int(parse_preempt(resource, value))
         else:
-            fields[name] = None if value is None else parse_amount(resource, value)
+            fields[name] = parse_bound(resource, name, value)
     return fields

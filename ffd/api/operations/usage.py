@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ffd.api.access import Access
 from ffd.api.auth.permissions import ALL
 from ffd.api.auth.user_names import display_names
+from ffd.compiler.scalars import InvalidScalar, duration_ms
 from ffd.core.pages import RunUsage, UsageReport, WorkflowPage
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
@@ -18,6 +19,14 @@ from ffd.views.usage import DIMENSIONS, grouped
 MAX_REPORT_ROWS = 10_000
 LISTED_RUNS_COUNT = 50
 MAX_SEARCHED_RUNS = 50_000
+
+
+def period_start(since: str, now_ms: int) -> int:
+    """Return the time that is the duration `since` before now, as in `ffd usage --since 7d`."""
+    try:
+        return max(0, now_ms - duration_ms(since))
+    except InvalidScalar as error:
+        raise Refusal(error.message, field="since", hint=error.hint) from None
 
 
 async def usage(

@@ -17,18 +17,17 @@ from ffd.cli import output
 from ffd.cli.capacity.quota_checks import fetch_quota_warnings
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
-from ffd.core.quota.parsing import UNBOUNDED, quota_changes
+from ffd.core.quota.parsing import parse_bound, quota_changes
 from ffd.core.text import duration_text
 from ffd.display import terminal
 from ffd.display.budgets import budget_status
 from ffd.errors import FfdError, Refusal
+from ffd.views.quota_amounts import amount_text
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.commands import TenantSet
     from ffd.core.pages import QuotaPage, SharePage, TenantPage
-
-BYTES = ("memory", "storage")
 
 TENANT = click.argument("name", metavar="TENANT")
 
@@ -206,8 +205,8 @@ def quota() -> None:
 
 
 def _quota_columns(pages: list[QuotaPage]) -> list[Column]:
-    def amount(field: str, unset: str = "") -> Callable[[QuotaPage], str]:
-        return lambda page: _amount(page, field, unset)
+    def amount(field: str) -> Callable[[QuotaPage], str]:
+        return lambda page: amount_text(page, field)
 
     return [
         Column("TENANT", lambda page: page.tenant),
@@ -215,20 +214,11 @@ def _quota_columns(pages: list[QuotaPage]) -> list[Column]:
         Column("USED", amount("used"), right=True),
         Column("NOMINAL", amount("nominal"), right=True),
         Column("BORROWED", amount("borrowed"), right=True),
-        Column("BORROW", amount("borrow_max", UNBOUNDED["borrow"]), right=True),
-        Column("LEND", amount("lend_max", UNBOUNDED["lend"]), right=True),
+        Column("BORROW", amount("borrow_max"), right=True),
+        Column("LEND", amount("lend_max"), right=True),
         Column("CLUSTER", amount("capacity"), wide=True, right=True),
         *([Column("BUDGET", budget_status)] if any(page.period_end_at_ms for page in pages) else []),
     ]
-
-
-def _amount(page: QuotaPage, field: str, unset: str) -> str:
-    if page.period_end_at_ms and field not in ("used", "nominal"):
-        return ""  # A budget is never borrowed or lent.
-    value = getattr(page, field)
-    if value is None:
-        return unset if page.nominal is not None else ""
-    return terminal.size(int(value)) if page.resource in BYTES else f"{value:.12g}"
 
 
 @quota.command("ls", cls=ClientCommand)
@@ -330,21 +320,15 @@ def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
         stated = ["nominal"] if name == resource else list(own or ())  # `gpus=4` only implies its other two fields
         if own != final and (own is None or final is None or any(own[field] != final.get(field) for field in stated)):
             raise click.BadParameter(f'"{name}={value}" conflicts with a later argument for {resource}; remove one')
-    return quota_changes(pairs, lambda resource, field, value: _parse_amount(value))
+    return quota_changes(pairs, lambda resource, field, value: value)
 
 
-def _comparable_amount(resource: str, field: str, value: str) -> int | str:
+def _comparable_amount(resource: str, field: str, value: str) -> int | str | None:
     """Return an amount in the daemon's unit, so that `1Gi` equals `1024Mi`. The daemon reports an invalid one."""
-    from ffd.core.resources import parse_amount
-
     try:
-        return parse_amount(resource, value)
+        return parse_bound(resource, field, value)
     except Refusal:
         return value
-
-
-def _parse_amount(value: str) -> int | str:
-    return int(value) if value.isascii() and value.isdecimal() and len(value) < 16 else value
 
 
 # ------------------------------------------------------------------------------------------------------------ share

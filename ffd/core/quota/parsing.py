@@ -11,13 +11,17 @@ Units are defined in `core.resources`, and quotas are validated in `core.handler
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from ffd.core.resources import parse_amount
 from ffd.errors import Refusal
 
 FIELDS = {"nominal": "nominal", "borrow": "borrow_max", "lend": "lend_max"}
 UNBOUNDED = {"borrow": "any", "lend": "all"}  # the keyword that removes each field's limit
+NO_LIMIT = {FIELDS[name]: keyword for name, keyword in UNBOUNDED.items()}  # the same, by the API's names
+_SPACE_BEFORE_UNIT = re.compile(r"(?<=[0-9]) (?=[A-Za-z])")
 
 
 def parse_preempt(resource: str, value: Any) -> bool:
@@ -26,6 +30,18 @@ def parse_preempt(resource: str, value: Any) -> bool:
         message = f"{resource[:80]}.preempt: expected true or false, got {str(value)[:80]!r}"
         raise Refusal(message, field=f"quotas.{resource[:80]}.preempt")
     return value in (True, "true")
+
+
+def parse_bound(resource: str, field: str, value: Any) -> int | None:
+    """Parse a field of a quota as a user typed it, such as `512 GiB`. Return None if it sets no limit.
+
+    Raise `Refusal` if the value is invalid.
+    """
+    if isinstance(value, str):
+        value = _SPACE_BEFORE_UNIT.sub("", value.strip())
+    if value is None or (field in NO_LIMIT and value in ("", NO_LIMIT[field])):
+        return None
+    return parse_amount(resource, value)
 
 
 def quota_changes(

@@ -24,6 +24,7 @@ from ffd.tui.screens.workflows import Workflows
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.panel import border_title
 from ffd.tui.widgets.table import Column
+from ffd.views.quota_amounts import amount_text
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -43,25 +44,19 @@ ALLOCATION_COLUMNS = (
 )
 
 
-def _amount(page: QuotaPage, amount: float | None) -> str:
-    if amount is None:
-        return "unlimited"
-    return terminal.size(int(amount)) if page.resource in ("memory", "storage") else f"{amount:.12g}"
-
-
 QUOTAS = (
     Column("TENANT", lambda page, now: page.tenant, 14, 30),
     Column("RESOURCE", lambda page, now: page.resource, 10, 16),
-    Column("USED", lambda page, now: _amount(page, page.used), 9, 9, is_right=True),
-    Column("NOMINAL", lambda page, now: _amount(page, page.nominal), 9, 9, is_right=True),
-    Column("BORROWED", lambda page, now: _amount(page, page.borrowed), 9, 9, is_right=True),
-    Column("MAY BORROW", lambda page, now: _amount(page, page.borrow_max), 10),
+    Column("USED", lambda page, now: amount_text(page, "used"), 9, 9, is_right=True),
+    Column("NOMINAL", lambda page, now: amount_text(page, "nominal"), 9, 9, is_right=True),
+    Column("BORROWED", lambda page, now: amount_text(page, "borrowed"), 9, 9, is_right=True),
+    Column("MAY BORROW", lambda page, now: amount_text(page, "borrow_max"), 10),
 )
 BUDGETS = (
     Column("TENANT", lambda page, now: page.tenant, 14, 30),
     Column("PER", lambda page, now: page.resource.partition("/")[2], 5, 5),
     Column("GPU-HOURS", lambda page, now: f"{page.used:.1f}", 9, 9, is_right=True),
-    Column("BUDGET", lambda page, now: _amount(page, page.nominal), 9, 9, is_right=True),
+    Column("BUDGET", lambda page, now: amount_text(page, "nominal"), 9, 9, is_right=True),
     Column("STATUS", lambda page, now: budget_status(page), 34),
 )
 

@@ -38,17 +38,17 @@ class FedRows(Rows):
 
 
 def amount(millis: int | None) -> str:
-    """Format thousandths of a GPU or CPU. Decimals appear only in small amounts."""
+    """Format thousandths of a GPU or CPU, e.g. `0.25` or `1,024`."""
     if millis is None:
         return "-"
-    return f"{millis / 1_000:.3g}" if millis < 100_000 else f"{round(millis / 1_000):,}"
+    return f"{millis / 1_000:,.12g}"
 
 
 # ------------------------------------------------------------------------------------------------------------ tenants
 
 
 def _amount_column(title: str, field: str, worth: int) -> Column:
-    return Column(title, lambda use, now: amount(getattr(use, field)), 5, 7, worth=worth, is_right=True)
+    return Column(title, lambda use, now: amount(getattr(use, field)), 5, 9, worth=worth, is_right=True)
 
 
 TENANTS = Listing(

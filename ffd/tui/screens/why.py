@@ -94,8 +94,9 @@ class Why(Report):
         self.tick()
 
     def action_apply(self, place: int) -> None:
-        remedy = self._remedies()[place]
-        self.act(remedy.question, lambda client: remedy.apply(client, self.subject.workflow))
+        question, _, apply, preview = self._remedies()[place]
+        ref = self.subject.workflow
+        self.act(question, lambda client: apply(client, ref), preview and (lambda client: preview(client, ref)))
 
 
 def explanation_lines(

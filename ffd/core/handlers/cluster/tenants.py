@@ -147,6 +147,7 @@ def set_quota(context: StepContext, command: SetQuota) -> None:
     before = tenant.row.quotas if tenant else {}
     old_budgets = tenant.row.budgets if tenant else {}
     try:
+        _check_existence({*before, *old_budgets}, command)
         after = quotas_after(before, command)
         budgets = budgets_after(old_budgets, command.changes, context.now_ms)
         for resource in budgets:
@@ -163,6 +164,18 @@ def set_quota(context: StepContext, command: SetQuota) -> None:
         if old_budgets.get(resource) != budgets.get(resource):
             context.emit(BudgetChanged(path, resource, budgets.get(resource), command.by))
     _respond_with_success(context, command)
+
+
+def _check_existence(existing: set[str], command: SetQuota) -> None:
+    """Raise `Refusal` if the tenant's `existing` quotas and budgets do not meet the command's `if_exists`."""
+    tenant = command.tenant or "/"
+    for resource in command.changes:
+        if command.if_exists is True and resource not in existing:
+            message = f"{tenant} has no {resource[:80]} quota"
+            raise Refusal(message, code="conflict", field="if_exists", hint="someone may have just removed it")
+        if command.if_exists is False and resource in existing:
+            message = f"{tenant} already has a {resource} quota"
+            raise Refusal(message, code="conflict", field="if_exists", hint="change that one instead")
 
 
 def _check_countable(context: StepContext, path: str, resource: str) -> None:
