@@ -261,7 +261,10 @@ def test_adding_a_quota_replaces_no_quota_or_budget(daemon, page):
     before = api(daemon, "tenants/lab/quota", "PUT", {"quotas": quotas})
     page.goto(f"{daemon.url}/ui/#/cluster?tab=tenants")
     click(page, "Add a quota")
-    for resource, error in {"gpus": "lab already has a gpus quota", "gpu-hours/week": "is a budget"}.items():
+    for resource, error in {
+        "gpus": "lab already has a gpus quota",
+        "gpu-hours/week": "lab already has a gpu-hours/week quota",
+    }.items():
         for label, text in {"Tenant": "lab", "Resource": resource, "Quota, such as": "3"}.items():
             page.get_by_label(label).fill(text)
         click(page, "Set quota")
@@ -277,7 +280,11 @@ def test_the_quota_form_warns_and_sends_only_the_edited_bound(daemon, page):
     page.get_by_label("Quota, such as").fill("100000")
     with page.expect_request(lambda sent: sent.method == "PUT") as saved:
         click(page, "Set quota")
-    assert saved.value.post_data_json == {"quotas": {"gpus": {"nominal": "100000"}}, "replace": False}
+    assert saved.value.post_data_json == {
+        "quotas": {"gpus": {"nominal": "100000"}},
+        "replace": False,
+        "if_exists": True,
+    }
     page.get_by_text("add up to 100000, but the cluster has").wait_for()
     quotas = api(daemon, "tenants/lab/quota")["quotas"]
     assert {(each["resource"], each["nominal"], each["borrow_max"]) for each in quotas} >= {
@@ -336,7 +343,6 @@ def test_a_reader_changes_nothing(daemon, page):
     for path, name in [
         (f"runs/{run}", "New run from this"),
         (f"runs/{run}", "Priority"),
-        ("cluster?tab=nodes", "Cordon"),
     ]:
         page.goto(f"{daemon.url}/ui/#/{path}")
         assert page.get_by_role("button", name=name).first.is_disabled()

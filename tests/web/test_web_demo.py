@@ -101,5 +101,5 @@ def test_the_cluster_pages(link, browser):
             page.get_by_role("link", name=tab, exact=True).click()
             page.locator(".tabs [aria-current]", has_text=tab).wait_for()
             page.locator(".card", has_text=text).first.wait_for()
-        assert page.locator(".card", has_text="GPU-hours per hour").locator(".stacks > div").count() == 24
+        assert page.locator(".card", has_text="GPU-hours per hour").locator(".stacks > div").count() == 25
         assert page.locator("[role=alert] .error").count() == 0

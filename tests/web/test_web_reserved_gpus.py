@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from support.core.stalled_cluster import NAMES
 from support.web import chromium
@@ -22,10 +24,14 @@ def test_a_stalled_cluster_is_visible(daemon, page):
     page.locator(".notice", has_text=f"stalled by {NAMES['apps']}").wait_for()
     page.get_by_text(f"8 GPUs reserved for {NAMES['llm']}").wait_for()
     assert page.get_by_role("button", name="Uncordon").count() == 0
+    (reservation,) = json.loads(daemon.ffd("gpus", "-o", "json"))[0]["reservations"]
+    assert (reservation["blocker"], reservation["blocker_count"]) == (NAMES["apps"], 2)
+    expected = ["27 H100", reservation["gang"], f"{reservation['blocker']} and 1 other task", "unknown"]
+    assert page.locator(".reservations td").all_text_contents() == expected
     chromium.screenshot(page, "reserved-map")
 
     page.goto(f"{daemon.url}/ui/#/cluster?tab=usage&period=week")
     card = page.locator(".card", has_text="The whole cluster's")
     card.get_by_role("cell", name="reserved").wait_for()
-    assert card.locator(".stacks > div").count() == 7
+    assert card.locator(".stacks > div").count() == 8  # The first and the last day are partial.
     chromium.screenshot(page, "cluster-usage")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,6 +16,7 @@ import anyio.from_thread
 from ffd.daemon import bootstrap
 from ffd.host.config import settings
 from ffd.plugins.auth.tokens import digest
+from support.forked_cli import run_ffd
 
 WAITS = {"name": "waits", "tasks": {"t": {"run": "a", "approve": ["user:writer"]}}}
 ROLES = {"reader": '["read"]', "writer": '["read", "write"]'}
@@ -54,6 +56,13 @@ class Daemon(NamedTuple):
         assert response.status == 201, response.body
         return response.json()["workflow"]
 
+    def ffd(self, *arguments, token=""):
+        """Run a command as the daemon's own user, or with a token, and return what it prints."""
+        address = f"grpc://127.0.0.1:{self.port}" if token else self.socket
+        done = run_ffd(*arguments, "--address", address, env=os.environ | {"FFD_TOKEN": token})
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
     def state(self, workflow):
         return request(self.port, f"/api/v1/workflows/{workflow}").json()["state"]
 
@@ -69,8 +78,10 @@ def write_tokens(path):
 
 
 @contextmanager
-def running(tables=None, **daemon):
+def running(tables=None, change=None, **daemon):
     """Yield a `Daemon`. The keywords are settings of the `[daemon]` table, and `tables` are further tables.
+
+    `change` is as in `bootstrap.running`.
 
     So that one daemon serves the tests of both kinds, it accepts tokens, and also its own user without a token on its
     port, as a personal daemon does.
@@ -85,6 +96,6 @@ def running(tables=None, **daemon):
         with (
             mock.patch.object(settings.Settings, "_is_shared", return_value=False),
             anyio.from_thread.start_blocking_portal() as portal,
-            portal.wrap_async_context_manager(bootstrap.running(built)) as started,
+            portal.wrap_async_context_manager(bootstrap.running(built, change)) as started,
         ):
             yield Daemon(int(started.address.rpartition(":")[2]), socket)

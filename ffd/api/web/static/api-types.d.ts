@@ -39,10 +39,16 @@ declare namespace Api {
   interface GangRolePage { name: string; first_rank?: number; replicas?: number; is_service?: boolean; request?: string;
     gpu_millis?: number; cpu_millis?: number; memory_bytes?: number; nodes?: Array<string>; use?: UsePage | null;
     is_per_item?: boolean; }
+  interface GpuList { gpus: Array<GpuPage>; }
+  interface GpuPage { model: string; node_count?: number; total_count?: number; used_count?: number;
+    free_count?: number; fragmented_count?: number; cordoned_count?: number; quarantined_count?: number;
+    gang_replicas?: number; gang_gpus_count?: number; domains?: Record<string, number>; held_count?: number;
+    filled_count?: number; phases?: GpuPhases | null; resting_count?: number; reserved_millis?: number;
+    reservations?: Array<ReservationPage>; }
   interface GpuPhases { running_millis?: number; starting_millis?: number; stopping_millis?: number; }
   interface Hang { kind: string; text: string; rank?: number; replica?: number; node?: string; }
   interface HoldPage { workflow?: string; project?: string; task?: string; item?: number; attempt?: number;
-    state?: string; replica_count?: number; gpus?: Array<number>; since_at_ms?: number; }
+    state?: string; replica_count?: number; gpus?: Array<number>; since_at_ms?: number; gpu_millis?: number; }
   interface HolderPage { workflow?: string; project?: string; task?: string; item?: number; gang_count?: number;
     replica_count?: number; gpu_millis?: number; nodes?: Array<string>; since_at_ms?: number; ends_at_ms?: number;
     basis?: string; }
@@ -103,7 +109,7 @@ declare namespace Api {
   interface QueueList { queue: Array<QueuePage>; }
   interface QueuePage { position: number; project: string; gang: string; waiting_count: number; head: string;
     reason: string; expected_at_ms?: number; }
-  interface QuotaList { quotas: Array<QuotaPage>; warnings?: Array<string>; }
+  interface QuotaList { quotas: Array<QuotaPage>; warnings?: Array<string>; texts?: Array<Record<string, string>>; }
   interface QuotaPage { tenant: string; resource: string; used?: number; borrowed?: number; nominal?: number | null;
     borrow_max?: number | null; lend_max?: number | null; capacity?: number | null; period_end_at_ms?: number;
     preempts?: boolean; is_partial?: boolean; extra?: number; }
@@ -113,6 +119,8 @@ declare namespace Api {
   interface Ranking { task: string; objective: string; is_maximized: boolean; trials: Array<number>;
     mean_over: Array<string>; averaged: string; settings: Array<Setting>; incomplete: Array<IncompleteScore>; }
   interface RepeatSummary { original: string; kept?: Array<string>; changed?: Array<string>; }
+  interface ReservationPage { gpu_millis?: number; node_count?: number; gang?: string; is_recovering?: boolean;
+    start_at_ms?: number; blocker?: string; blocker_count?: number; }
   interface RetryPage { workflow: string; again?: Array<RetryTaskPage>; again_count?: number; kept_count?: number;
     lost?: Array<string>; lost_checkpoints?: Array<string>; resumable?: Array<string>; warnings?: Array<string>;
     older_code?: Array<string>; continued?: Array<string>; is_unfinished?: boolean; work_queues?: Array<string>; }

@@ -4,9 +4,10 @@ import { get, poll } from "./api.js";
 import { button, denialOf } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
+import { reservationsCard } from "./gpu-holders.js";
 import { mapTab } from "./gpu-map.js";
 import { nodesPanel } from "./nodes.js";
-import { editQuota } from "./quotas.js";
+import { editQuota, removeQuota } from "./quotas.js";
 import { href, numberParam, param, refHref } from "./router.js";
 import { usagePanel } from "./usage.js";
 import { card, link, menu, meter, note, ready, table, tabs } from "./widgets.js";
@@ -50,6 +51,16 @@ function units(millis = 0) {
   return format.number(millis / 1000);
 }
 
+/** Tell whether the user may read a group's projects. Otherwise, its GPUs are unknown. @param {Api.PendingGroup} group */
+function isReadable({ kind }) {
+  return Boolean(kind);
+}
+
+/** @param {Api.PendingGroup[]} groups */
+function about(groups) {
+  return groups.some((group) => group.is_estimate) ? "about " : "";
+}
+
 /** @param {Api.Alert} alert */
 function alertHref({ key, ref, node }) {
   if (ref) return refHref(ref);
@@ -71,8 +82,8 @@ function totals({ resource, total_millis = 0, used_millis = 0, gpu_phases, pendi
       resource === "gpus" && gpu_phases && tile("GPUs running", units(gpu_phases.running_millis),
         `${units(gpu_phases.starting_millis)} starting, ${units(gpu_phases.stopping_millis)} stopping`),
       tile(`${noun} not allocated`, units(Math.max(0, total_millis - used_millis)), `of ${units(total_millis)}`),
-      tile("Pending tasks", format.number(format.sum(pending.map((group) => group.task_count ?? 0))),
-        `requesting ${units(format.sum(pending.map((group) => group.gpu_millis ?? 0)))} GPUs`),
+      tile("Pending tasks", about(pending) + format.number(format.sum(pending.map((group) => group.task_count ?? 0))),
+        pending.every(isReadable) && `requesting ${about(pending)}${units(format.sum(pending.map((group) => group.gpu_millis ?? 0)))} GPUs`),
       tile("Failed attempts", format.number(format.sum(trends.map((point) => point.failed_count ?? 0))),
         `in the last ${format.duration(trends.length * trend_step_ms)}`)),
     ...lines.slice(0, MAX_ALERTS),
@@ -87,10 +98,11 @@ async function queueTab({ pending = [] }, signal) {
   return [
     pending.length > 0 && card("Why tasks are pending", table(pending, [
       ["Cause", (group) => [group.cause, group.is_stuck && h("span", { class: "chip error" }, "cannot start")], "wrap"],
-      ["Tasks", (group) => (group.is_estimate ? "about " : "") + format.number(group.task_count), "number"],
-      ["GPUs", (group) => units(group.gpu_millis), "number"],
+      ["Tasks", (group) => about([group]) + format.number(group.task_count), "number"],
+      ["GPUs", (group) => isReadable(group) && about([group]) + units(group.gpu_millis), "number"],
       ["Example", (group) => group.example && link(refHref(group.example), group.example_label)],
     ])),
+    await reservationsCard(signal),
     card("Queue, in scheduling order", table(queue, [
       ["#", (row) => row.position || "", "number muted"],
       ["First task", (row) => row.head && link(refHref(row.head, { project: row.project }), row.head, "strong")],
@@ -114,14 +126,16 @@ function expectedStart(row) {
 /** @type {Tab} */
 async function tenantsTab({ tenants = [], total_millis = 0, resource }, signal, refresh) {
   /** @type {[Api.ShareList, Api.QuotaList]} */
-  const [{ shares }, { quotas }] = await Promise.all([get("shares", {}, signal), get("quotas", {}, signal)]);
+  const [{ shares }, list] = await Promise.all([get("shares", {}, signal), get("quotas", { text: true }, signal)]);
+  const quotas = list.quotas.map((quota, index) => ({ ...quota, text: list.texts?.[index] ?? {} }));
   const denial = await denialOf(signal, "set_quota");
   const budgets = quotas.filter((quota) => quota.period_end_at_ms);
   const uses = new Map(tenants.map((use) => [use.tenant, use]));
   /** @param {{tenant: string}} row */
   const tenantLink = ({ tenant }) => link(href(["runs"], { project: tenant !== "/" && tenant }), tenant, "strong");
-  /** @param {Api.QuotaPage} quota @param {number | null} [value] */
-  const amount = (quota, value) => (typeof value !== "number" ? "" : /memory|storage/.test(quota.resource) ? format.size(value) : format.number(value));
+  /** @type {false | import("./widgets.js").Column<typeof quotas[0]>} */
+  const buttons = !denial && ["", (quota) => h("div", { class: "buttons" },
+    button("Change", "", () => editQuota(quota, refresh)), button("Remove", "", () => removeQuota(quota, refresh), "danger"))];
   /** @param {Api.SharePage} share */
   const entitled = (share) => uses.get(share.tenant)?.entitled_millis ?? undefined;
   return [
@@ -129,40 +143,38 @@ async function tenantsTab({ tenants = [], total_millis = 0, resource }, signal, 
       ["Tenant", tenantLink],
       ["Weight", (share) => format.number(share.weight ?? 1), "number"],
       [resource === "gpus" ? "GPUs in use" : "CPUs in use", ({ tenant }) => {
-        const quota = quotas.find((each) => each.tenant === tenant && each.resource === resource);
-        const millis = quota ? 1000 * (quota.used ?? 0) : uses.has(tenant) && (uses.get(tenant)?.used_millis ?? 0);
-        return millis !== false && meter(millis / total_millis, units(millis));
+        const used = quotas.find((each) => each.tenant === tenant && each.resource === resource)?.used ?? 0;
+        return meter((1000 * used) / total_millis, format.number(used));
       }],
       ["Entitled to", (share) => entitled(share) !== undefined && units(entitled(share)), "number"],
-      ["Weighted share", (share) => `${(100 * (share.share ?? 0)).toFixed(1)}%`, "number"],
-      ["Dominant resource", (share) => share.dominant],
+      ["Weighted share", (share) => `${(100 * (share.share ?? 0)).toFixed(2)}%`, "number"],
+      ["Dominant resource", (share) => share.dominant, "wide"],
     ], { name: "shares" }), note("Among sibling tenants, the one with the lowest weighted share is scheduled first.")),
-    card(["Quotas", button("Add a quota", denial, () => editQuota(undefined, refresh), "small")], table(quotas.filter((quota) => typeof quota.nominal === "number" && !quota.period_end_at_ms), [
+    card(["Quotas", !denial && button("Add a quota", "", () => editQuota(undefined, refresh), "small")], table(quotas.filter((quota) => typeof quota.nominal === "number" && !quota.period_end_at_ms), [
       ["Tenant", tenantLink],
       ["Resource", (quota) => quota.resource],
-      ["Used", (quota) => meter((quota.used ?? 0) / (quota.nominal ?? 0), amount(quota, quota.used ?? 0), quota.borrowed ? "var(--warn)" : undefined)],
-      ["Quota", (quota) => amount(quota, quota.nominal), "number"],
-      ["Borrowed", (quota) => amount(quota, quota.borrowed), "number"],
-      ["May borrow", (quota) => amount(quota, quota.borrow_max) || "no limit", "number"],
-      ["May lend", (quota) => amount(quota, quota.lend_max) || "no limit", "number"],
-      ["", (quota) => button("Change", denial, () => editQuota(quota, refresh)), "number"],
+      ["Used", (quota) => meter((quota.used ?? 0) / (quota.nominal ?? 0), quota.text.used, quota.borrowed ? "var(--warn)" : undefined)],
+      ["Quota", ({ text }) => text.nominal, "number"],
+      ["Borrowed", ({ text }) => text.borrowed, "number"],
+      ["May borrow", ({ text }) => text.borrow_max, "number"],
+      ["May lend", ({ text }) => text.lend_max, "number"],
+      buttons,
     ], { name: "quotas", none: "No tenant has a quota." })),
     budgets.length > 0 && card("Budgets", table(budgets, [
       ["Tenant", tenantLink],
       ["Per", (budget) => budget.resource.split("/")[1]],
       ["GPU-hours used", budgetMeter],
-      ["Budget", (budget) => `${amount(budget, budget.nominal)}${budget.extra ? ` (${format.number(budget.extra)} extra)` : ""}`, "number"],
+      ["Budget", (budget) => `${budget.text.nominal}${budget.extra ? ` (${format.number(budget.extra)} extra)` : ""}`, "number"],
       ["Renews", (budget) => `${new Date(budget.period_end_at_ms ?? 0).toISOString().slice(0, 10)} 00:00 UTC`],
       ["When spent", (budget) => (budget.preempts ? "Tasks with checkpoints are preempted" : "Running tasks continue"), "wrap"],
     ], { name: "budgets" })),
   ];
 }
 
-/** @param {Api.QuotaPage} budget */
-function budgetMeter({ used = 0, nominal, is_partial }) {
+/** @param {import("./quotas.js").Quota} budget */
+function budgetMeter({ used = 0, nominal, is_partial, text }) {
   const fraction = nominal ? used / nominal : 1;
-  const text = `${is_partial ? "at least " : ""}${format.number(used)}${fraction >= 1 ? " (spent)" : ""}`;
-  return meter(fraction, text, fraction >= 0.8 ? "var(--warn)" : undefined);
+  return meter(fraction, `${is_partial ? "at least " : ""}${text.used}${fraction >= 1 ? " (spent)" : ""}`, fraction >= 0.8 ? "var(--warn)" : undefined);
 }
 
 /** @type {Tab} */

@@ -66,9 +66,14 @@ export function sum(values) {
   return values.reduce((total, value) => total + value, 0);
 }
 
-/** Format an amount, e.g. `1,024` or `0.5`. */
+/** Format an amount, e.g. `1,024` or `100.125`. */
 export function number(amount = 0) {
-  return amount.toLocaleString("en-US", { maximumFractionDigits: Math.abs(amount) < 100 ? 2 : 0 });
+  return amount.toLocaleString("en-US", { maximumFractionDigits: 3 });
+}
+
+/** Format GPU-hours as `ffd usage` does, e.g. `5,400.76`. */
+export function hours(amount = 0) {
+  return amount.toLocaleString("en-US", { minimumFractionDigits: 2, maximumFractionDigits: 2 });
 }
 
 /** @param {number} count @param {string} noun */
@@ -126,7 +131,7 @@ export function took({ first_attempt_at_ms, started_at_ms, ended_at_ms }) {
 }
 
 export function timestamp(atMs = 0) {
-  return atMs ? new Date(atMs).toLocaleString("sv-SE") : ""; // This locale has the ISO order.
+  return atMs ? new Date(atMs).toLocaleString("sv-SE", { dateStyle: "short", timeStyle: "long" }) : ""; // This locale has the ISO order.
 }
 
 export function ago(atMs = 0) {

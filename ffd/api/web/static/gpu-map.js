@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { holdersCard } from "./gpu-holders.js";
+import { holdersCard, reservationsCard } from "./gpu-holders.js";
 import { nodeCard } from "./nodes.js";
 import { hrefWith, param } from "./router.js";
 import { card, color, empty, link, swatch, table } from "./widgets.js";
@@ -48,7 +48,7 @@ export async function mapTab(_, signal, refresh) {
   const rack = racks.find((each) => each.key === param("rack"));
   const detail = [chosenNode, rack && rackCard(rack)].filter(Boolean);
   const map = card("", legend, h("div", { class: nodes.length <= FEW_NODES_COUNT ? "map large" : "map" }, tiles));
-  const holders = await holdersCard(chosen, signal);
+  const holders = await Promise.all([reserved.length > 0 && reservationsCard(signal), holdersCard(chosen, signal)]);
   return h("div", { class: detail.length ? "columns map-detail" : "" }, h("section", {}, map, holders), h("div", {}, detail));
 }
 

@@ -1,13 +1,14 @@
 // The list of nodes, and the card of one node. Both can cordon and uncordon.
 
-import { get, poll, post, url } from "./api.js";
+import { ApiError, get, poll, post, url } from "./api.js";
 import { button, confirm, denialOf, warn } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { go, href, hrefWith, numberParam, param, refHref } from "./router.js";
 import { badge, card, link, meter, note, table } from "./widgets.js";
 
-const REFRESH_MS = 60_000; // The daemon describes every node.
+const REFRESH_MS = 10_000;
+const MANY_NODES_REFRESH_MS = 60_000; // The daemon describes every node.
 const PAGE_COUNT = 100;
 
 /** @param {AbortSignal} signal */
@@ -24,12 +25,12 @@ export function nodesPanel(signal) {
       ["State", (node) => badge(stateOf(node))],
       ["GPUs in use", ({ gpu_used_count = 0, gpu_count, gpu_type = "" }) => !!gpu_count && meter(gpu_used_count / gpu_count, `${gpu_used_count}/${gpu_count} ${gpu_type}`)],
       ["Reason", (node) => notes(node).join("; "), "wrap muted"],
-      ["", (node) => h("div", { class: "buttons" }, nodeButtons(node, denial, refresh))],
+      !denial && ["", (node) => h("div", { class: "buttons" }, nodeButtons(node, refresh))],
     ], { key: (node) => node.name, name: "node-list", none: "No node matches." }),
     nodes.length > PAGE_COUNT && note(`Nodes ${first + 1} to ${first + shown.length} of ${format.number(nodes.length)}, those with a problem first. `,
       first > 0 && link(hrefWith({ first: Math.max(0, first - PAGE_COUNT) }), "Previous", "button"), " ",
       first + PAGE_COUNT < nodes.length && link(hrefWith({ first: first + PAGE_COUNT }), "Next", "button"))));
-    return REFRESH_MS;
+    return nodes.length > PAGE_COUNT ? MANY_NODES_REFRESH_MS : REFRESH_MS;
   });
   return h("div", {}, filterForm(), errors, content);
 }
@@ -76,17 +77,21 @@ function notes(node) {
   return [...reasons(node), format.reserved(node.reserved_gpu_millis, node.reserved_for)].filter(Boolean);
 }
 
+/** Say who cordoned a node and why, or return "" if it is not cordoned. @param {Api.NodePage} node */
+function cordonOf({ state = "", why }) {
+  return ["cordoned", "draining"].includes(state) ? (why ?? state).split("; ")[0] : "";
+}
+
 /** @param {Api.NodePage} node */
 function hasTrouble(node) {
   return stateOf(node) !== "available" || reasons(node).length > 0;
 }
 
-/** @param {Api.NodePage} node @param {string} denial @param {() => void} done */
-function nodeButtons(node, denial, done) {
-  const isCordoned = ["cordoned", "draining", "drained"].includes(node.state ?? "");
+/** @param {Api.NodePage} node @param {() => void} done */
+function nodeButtons(node, done) {
   return [
-    hasTrouble(node) && node.state !== "lost" && button("Uncordon", denial, () => uncordon(node, done)),
-    !isCordoned && button("Cordon", denial, () => cordon(node, done)),
+    hasTrouble(node) && node.state !== "lost" && button("Uncordon", "", () => uncordon(node, done)),
+    !cordonOf(node) && button("Cordon", "", () => cordon(node, done)),
   ];
 }
 
@@ -111,6 +116,9 @@ function uncordon(node, done) {
     verb: "Uncordon",
     content: [h("p", {}, "This ends its cordon, drain, quarantine or rest, so tasks can start there again. It also returns GPUs to service on which CUDA cannot start."), reasons(node).map((text) => note(text))],
     async act(key) {
+      /** @type {Api.NodeDetail} */
+      const { node: now } = await get(url`nodes/${node.name}`, {});
+      if (cordonOf(now) && cordonOf(now) !== cordonOf(node)) throw new ApiError(`${node.name} has just been ${cordonOf(now)}`, 409, "if_state");
       /** @type {Api.NodesMarked} */
       const { closed = {} } = await post(url`nodes/${node.name}:uncordon`, {}, key);
       const warnings = Object.values(closed);
@@ -127,13 +135,13 @@ export async function nodeCard(name, signal, done) {
   /** @param {Api.HoldPage} hold */
   const task = ({ workflow, task, project, item = -1 }) =>
     (workflow ? link(refHref(`${workflow}/${task}`, { project, item: item >= 0 && item }), `${workflow}/${task}${item < 0 ? "" : `[${item}]`}`) : "other projects");
-  return card([node.name, badge(stateOf(node))],
+  return card([node.name, badge(stateOf(node)), h("span", { class: "grow" }), link(hrefWith({ node: "" }), "Close")],
     note(`${node.gpu_used_count ?? 0} of ${node.gpu_count ?? 0} ${node.gpu_type ?? ""} GPUs are allocated.`),
     notes(node).map((text) => note(text)),
-    h("div", { class: "buttons" }, link(href(["runs"], { failed_on: name }), "Runs that failed here", "grow"), nodeButtons(node, denial, done)),
+    h("div", { class: "buttons" }, link(href(["runs"], { failed_on: name }), "Runs that failed here", "grow"), !denial && nodeButtons(node, done)),
     table(holds, [
-      ["Task", task],
-      ["Project", (hold) => hold.project && link(href(["runs"], { project: hold.project }), hold.project, "quiet")],
-      ["GPUs", (hold) => String(hold.gpus?.length ?? 0), "number"],
+      ["Task", task, "wrap"],
+      ["Project", (hold) => hold.project && link(href(["runs"], { project: hold.project }), hold.project, "quiet"), "wrap"],
+      ["GPUs", (hold) => format.number((hold.gpu_millis ?? 0) / 1000), "number"],
     ], { name: "holds", none: "No task runs on this node." }));
 }

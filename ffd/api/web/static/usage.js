@@ -5,16 +5,17 @@ import { Chart, tickText, ticks } from "./chart.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { param } from "./router.js";
-import { card, color, empty, menu, meter, swatch, table } from "./widgets.js";
+import { card, color, empty, menu, meter, note, swatch, table } from "./widgets.js";
 
 /** @typedef {{startMs: number, report: Api.UsageReport}} Bucket */
 /** @typedef {{label: string, hours: number, fill: string}} Part */
 
 const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
+/** The daemon reads `since` as `ffd usage --since` does. */
 const PERIODS = [
-  { name: "day", title: "24 hours", count: 24, stepMs: HOUR_MS },
-  { name: "week", title: "7 days", count: 7, stepMs: DAY_MS },
-  { name: "month", title: "30 days", count: 30, stepMs: DAY_MS },
+  { name: "day", title: "24 hours", since: "24h", stepMs: HOUR_MS },
+  { name: "week", title: "7 days", since: "7d", stepMs: DAY_MS },
+  { name: "month", title: "30 days", since: "30d", stepMs: DAY_MS },
 ];
 const DIMENSIONS = /** @type {const} */ (["project", "user", "model"]);
 /** The classes of the cluster's GPU-hours, from the bottom of a column to its top. */
@@ -40,18 +41,24 @@ export function usagePanel(signal) {
   const [load, queued, history] = [new Chart("Allocated (%)", signal), new Chart("Queued tasks", signal), h("div")];
   /** The reports of the intervals that are over, by their start. @type {Map<number, Api.UsageReport>} */
   const past = new Map();
+  const nextStep = (/** @type {number} */ atMs) => atMs - (atMs % period.stepMs) + period.stepMs;
+
+  /** Read one column. The first and the last can cover only a part of their day. @param {number} startMs @param {number} nowMs */
+  async function readBucket(startMs, nowMs) {
+    const isOver = nextStep(startMs) < nowMs;
+    const report = past.get(startMs) ?? await get("usage", { since_at_ms: startMs, until_at_ms: isOver && nextStep(startMs), by }, signal);
+    if (isOver) past.set(startMs, report);
+    return { startMs, report };
+  }
 
   const { errors } = poll(signal, async () => {
-    /** @type {(since: number, until?: number) => Promise<Api.UsageReport>} */
-    const read = (since, until) => get("usage", { since_at_ms: since, until_at_ms: until, by }, signal);
-    const latest = Math.floor(Date.now() / period.stepMs) * period.stepMs;
-    const starts = Array.from({ length: period.count }, (_, index) => latest - (period.count - 1 - index) * period.stepMs);
-    const [total, ...buckets] = await Promise.all([read(starts[0]), ...starts.map(async (startMs) => {
-      const report = past.get(startMs) ?? await read(startMs, startMs < latest ? startMs + period.stepMs : undefined);
-      if (startMs < latest) past.set(startMs, report);
-      return { startMs, report };
-    })]);
-    patch(history, [total.cluster && clusterCard(total.cluster, buckets, period.stepMs), allocationCard(total.rows ?? [], buckets, by, period.stepMs)]);
+    /** @type {Api.UsageReport} */
+    const total = await get("usage", { since: period.since, by }, signal);
+    const reads = [];
+    for (let startMs = total.since_at_ms; startMs < total.until_at_ms; startMs = nextStep(startMs)) reads.push(readBucket(startMs, total.until_at_ms));
+    const buckets = await Promise.all(reads);
+    patch(history, note(`Since ${format.timestamp(total.since_at_ms)}.`),
+      total.cluster && clusterCard(total.cluster, buckets, period.stepMs), allocationCard(total.rows ?? [], buckets, by, period.stepMs));
     return REFRESH_MS;
   });
   const filters = h("div", { class: "filters" },
@@ -62,7 +69,7 @@ export function usagePanel(signal) {
     /** @param {Api.OverviewPage} overview */
     draw({ trends = [], trend_step_ms = 0, resource }) {
       const xs = trends.map((_, index) => ((index + 1 - trends.length) * trend_step_ms) / 60_000);
-      const options = { fromZero: true, formatX: (/** @type {number} */ x) => (x ? `${format.number(-x)} min ago` : "now") };
+      const options = { fromZero: true, formatX: (/** @type {number} */ x) => (x < 0 ? `${format.number(-x)} min ago` : x ? "" : "now") };
       load.show([{ label: resource.replace(/.*u/, (name) => name.toUpperCase()), color: color(0), xs, ys: trends.map((point) => (point.used_permille ?? 0) / 10) }], options);
       queued.show([{ label: "tasks", color: color(1), xs, ys: trends.map((point) => point.queued_count ?? 0) }], options);
     },
@@ -83,9 +90,9 @@ function allocationCard(totals, buckets, by, stepMs) {
     stacks(buckets, partsOf, stepMs),
     table(ranked, [
       [by, (row) => [swatch(fill(row)), label(row)]],
-      ["GPU-hours", (row) => meter(hours(row) / hours(ranked[0]), format.number(hours(row)), fill(row))],
-      ["Lost to failures", (row) => format.number(row.failed_gpu_hours), "number"],
-      ["Lost to preemption", (row) => format.number(row.preempted_gpu_hours), "number"],
+      ["GPU-hours", (row) => meter(hours(row) / hours(ranked[0]), format.hours(hours(row)), fill(row))],
+      ["Lost to failures", (row) => format.hours(row.failed_gpu_hours), "number"],
+      ["Lost to preemption", (row) => format.hours(row.preempted_gpu_hours), "number"],
       ["Measured use", ({ measured }) => (measured?.gpu_hours ? format.percent((100 * (measured.busy_gpu_hours ?? 0)) / measured.gpu_hours) : "not measured"), "number"],
     ], { name: "usage" }));
 }
@@ -95,11 +102,11 @@ function clusterCard(total, buckets, stepMs) {
   const partsOf = (/** @type {{cluster?: Api.ClusterUsage | null}} */ { cluster }) =>
     CLASSES.map(([field, label, fill]) => ({ label, hours: cluster?.[field] ?? 0, fill })).filter((part) => part.hours);
   const all = total.total_gpu_hours ?? 0;
-  return card(`The whole cluster's ${format.number(all)} GPU-hours, per ${stepName(stepMs)}`,
+  return card(`The whole cluster's ${format.hours(all)} GPU-hours, per ${stepName(stepMs)}`,
     stacks(buckets, partsOf, stepMs),
     table(partsOf({ cluster: total }), [
       ["Class", (part) => [swatch(part.fill), part.label]],
-      ["GPU-hours", (part) => meter(part.hours / all, format.number(part.hours), part.fill)],
+      ["GPU-hours", (part) => meter(part.hours / all, format.hours(part.hours), part.fill)],
       ["Share", (part) => `${((100 * part.hours) / all).toFixed(1)}%`, "number"],
     ], { name: "cluster-usage" }));
 }
@@ -115,7 +122,7 @@ function stacks(buckets, partsOf, stepMs) {
   const columns = buckets.map(({ startMs, report }, index) => {
     const time = stepMs === HOUR_MS ? format.timestamp(startMs).slice(11, 16) : new Date(startMs).toISOString().slice(5, 10);
     const parts = partsOf(report).map(({ label, hours, fill }) =>
-      h("i", { title: `${time}, ${label}: ${format.number(hours)} GPU-hours`, style: `height: ${(100 * hours) / top}%; background: ${fill}` }));
+      h("i", { title: `${time}, ${label}: ${format.hours(hours)} GPU-hours`, style: `height: ${(100 * hours) / top}%; background: ${fill}` }));
     return h("div", {}, parts, index % Math.ceil(buckets.length / 7) === 0 && h("small", {}, time));
   });
   const axis = ticks(0, top, 4).map((value) => h("span", { style: `bottom: ${(100 * value) / top}%` }, h("small", {}, tickText(value))));

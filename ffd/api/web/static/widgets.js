@@ -97,7 +97,7 @@ export function table(rows, columns, { key, name, none = "Nothing to show." } = 
   const shown = columns.filter((column) => column !== false);
   const head = shown.map(([title, , className]) => h("th", { class: className, scope: "col" }, title));
   const body = rows.map((row) =>
-    h("tr", { "data-key": key?.(row) }, shown.map(([, cell, className]) => h("td", { class: className }, cell(row)))));
+    h("tr", { "data-key": key?.(row) }, shown.map(([title, cell, className]) => h("td", { class: className, "data-label": typeof title === "string" && title }, cell(row)))));
   return h("div", { class: "scroll" }, h("table", { class: name }, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
 }
 
