@@ -317,7 +317,7 @@ async def _preview_quotas(changes: Sequence[str], client: Client, ref: str) -> l
     lines = [warning for tenant, change in steps for warning in await client.preview_quota(tenant, change)]
     if len(steps) > 1:  # The daemon previews one change at a time.
         lines.append(f"together, the {len(steps)} changes can preempt tasks that are not named here")
-    return [_state_styles.line((line, _state_styles.WARNING)) for line in lines or ["no task would be preempted now"]]
+    return [state_styles.line((line, state_styles.WARNING)) for line in lines or ["no task would be preempted now"]]
 
 
 async def _raised_quotas(client: Client, ref: str, key: str, value: str) -> list[tuple[str, dict[str, Any]]]:
