@@ -22,7 +22,7 @@ from ffd.core.spec import Spec, Task
 BUDGETS = {
     "calls for an item": 404,
     "calls for an admission": 975,
-    "modules of run": 1140,
+    "modules of run": 1112,
     "modules of ls": 670,
     "modules of --help": 22,
     "modules of Tab on a command": 22,

@@ -63,7 +63,6 @@ from ffd.core.spec import Gang, Resources
 from ffd.core.state.apply import State
 from ffd.core.state.gpu_numbers import numbers_of
 from ffd.errors import Refusal
-from ffd.views.explain.checks import brief_reason
 from ffd.views.explain.recovery import held_gpu_millis, node_notes
 from ffd.views.explain.shortfall import is_reservation_intact
 from ffd.views.gpu_phases import summarize_phases
@@ -393,6 +392,8 @@ def _overflow_pages(counts: dict[Lane, int], project: str, position: int, shown_
 def _queue_page(
     state: State, candidate: Candidate, position: int, reservation: Reservation | None, count: int
 ) -> QueuePage:
+    from ffd.views.explain.checks import brief_reason  # see ffd.daemon.slow_imports
+
     entry = candidate.entry
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     name = live.dag.names[entry[ENTRY_TASK]]
