@@ -94,7 +94,7 @@ def sdk_archive(files: Mapping[str, bytes]) -> bytes:
                 level = 0 if DOCUMENTED.fullmatch(name) else 2  # 2 leaves out assertions
                 code = marshal.dumps(compile(source, name, "exec", dont_inherit=True, optimize=level))
                 content = MAGIC_NUMBER + UNCHECKED_HASH + source_hash(source) + code
-                archive.writestr(zipfile.ZipInfo(f"ffd/{_cache_path(name)}"), content, zipfile.ZIP_DEFLATED, 9)
+                archive.writestr(zipfile.ZipInfo(f"ffd/{cache_path(name)}"), content, zipfile.ZIP_DEFLATED, 9)
     return packed.getvalue()
 
 
@@ -116,7 +116,7 @@ def _docstrings(scope: ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFu
             yield from _docstrings(statement)
 
 
-def _cache_path(name: str) -> Path:
+def cache_path(name: str) -> Path:
     """Return the default place of a file's bytecode, whatever this process's options and PYTHONPYCACHEPREFIX are."""
     return Path(name).parent / "__pycache__" / f"{Path(name).stem}.{sys.implementation.cache_tag}.pyc"
 

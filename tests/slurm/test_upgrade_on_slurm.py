@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 import sys
 from contextlib import chdir
@@ -14,6 +16,11 @@ from support.e2e.upgrade_scenario import Scenario
 from support.servers.slurm import SYSTEM_PATH, UID
 from support.slurm.slurm_faults import SMALL, settings
 from support.slurm.slurm_user import User, slurm_user, until
+
+from ffd import __version__
+from ffd.plugins._runtime.slurm import layout
+
+OTHER_VERSION = "0.11.99"
 
 
 def install_for(user: User, source: Path) -> None:
@@ -38,11 +45,43 @@ def block_a_placed_task(user: User) -> None:
     until(lambda: "config" in user.ffd("why", "placed"), "the conflict")
 
 
+def with_other_paths(directory: Path) -> Path:
+    """Write this version's sources to `directory` as `OTHER_VERSION`, whose worker and its scripts have other paths."""
+    shutil.copytree(ROOT / "ffd", directory / "ffd", ignore=shutil.ignore_patterns("*.pyc.*"))
+    shutil.copy(ROOT / "pyproject.toml", directory)
+    plugins = directory / "ffd/plugins"
+    (plugins / "_runtime").rename(plugins / "earlier_runtime")
+    (plugins / "checksums.py").rename(plugins / "earlier_checksums.py")
+    changes = {
+        "ffd.plugins._runtime": "ffd.plugins.earlier_runtime",
+        "plugins/_runtime": "plugins/earlier_runtime",
+        "from ffd.plugins import checksums": "from ffd.plugins import earlier_checksums as checksums",
+        "ffd.plugins.checksums": "ffd.plugins.earlier_checksums",
+        f'__version__ = "{__version__}"': f'__version__ = "{OTHER_VERSION}"',
+    }
+    for path in (directory / "pyproject.toml", *directory.rglob("*.py")):
+        for before, after in changes.items():
+            if before in (text := path.read_text()):
+                path.write_text(text.replace(before, after))
+    return directory
+
+
 @pytest.mark.safety
 @pytest.mark.server
 @for_live_upgrades()
 def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path, version: str) -> None:
-    old = unpack_release(version, tmp_path / "old")
+    upgrade_under_jobs(unpack_release(version, tmp_path / "old"), version)
+
+
+@pytest.mark.full
+@pytest.mark.safety
+@pytest.mark.server
+def test_jobs_do_not_depend_on_the_paths_of_the_installation(tmp_path: Path) -> None:
+    upgrade_under_jobs(with_other_paths(tmp_path / "old"), OTHER_VERSION)
+
+
+def upgrade_under_jobs(old: Path, version: str) -> None:
+    """Replace the sources `old` with this version, under a running job and a queued one."""
     with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
         install_for(user, old)
         user.start_daemon()
@@ -58,6 +97,9 @@ def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path, version: str
 
         install_for(user, ROOT)
         user.start_daemon()
+        [store_dir] = user.home.glob(".local/share/ffd/slurm/*")
+        guard = store_dir / layout.GUARD
+        until(lambda: guard.exists() and f"/{__version__}-" in guard.read_text(), "the new copy")
         user.cluster.run("scancel", "--name=other")
         assert user.wait("queued") == "succeeded"
         assert user.jobs_count() == jobs_count
@@ -69,3 +111,6 @@ def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path, version: str
         backup = scenario.ffd("backup", "create", str(user.home / "backup"))
         assert f"work directory {user.home}/.local/share/ffd/slurm" in backup
         user.wait_until_nothing_is_left()
+        copies = store_dir / layout.COPIES
+        until(lambda: len(os.listdir(copies)) == 1, "the removal of the earlier copy")
+        assert os.listdir(copies)[0].startswith(f"{__version__}-")

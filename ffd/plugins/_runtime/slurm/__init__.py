@@ -10,7 +10,7 @@ An `sbatch` task has a job of its own instead, without a worker (`scripts`).
 
 Start with `runtime` and `allocations` for the daemon's side, and then read `protocol` and `worker`.
 
-    requesting jobs    `pools`, `planner`, `sbatch`, `commands`, `job`, `pool_health`
+    requesting jobs    `pools`, `planner`, `sbatch`, `commands`, `job`, `pool_health`, `worker_copies`
     tracking workers   `listener`, `workers`, `replicas`, `outage`
     on a node          `guard`, `node_runtime`, `temporary_dirs`
     preparing tasks    `preparations`, `login_node`

@@ -79,6 +79,7 @@ class Allocations:
     * `resting_nodes` returns the nodes that rest after early errors.
     * `is_prepared` returns whether the preparation of some images has ended. Until then, their gangs get no new job.
     * `promised_nodes` returns the nodes of the launches that wait for an image.
+    * `install_worker` prepares the copy of ffd that jobs run, and returns the command of its guard. It blocks.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class Allocations:
         self.resting_nodes: Callable[[], Sequence[str]] = tuple
         self.is_prepared: Callable[[Sequence[str]], bool] = lambda images: True
         self.promised_nodes: Callable[[], set[str]] = set
+        self.install_worker: Callable[[], Sequence[str]] = tuple
         self.scripts_count: Callable[[], int] = lambda: 0  # the jobs of `sbatch` tasks
         self._limit = ""  # why the latest plan requests no more jobs
         self._slurm_withholds = False  # whether Slurm is known to withhold the node of a stuck replica by itself
@@ -368,6 +370,7 @@ class Allocations:
         self, size: Size, follows: str, waiting: BatchWaiting | None, is_optimistic: bool = False
     ) -> bool:
         """Submit a job for `waiting`, or as the successor of the job `follows`. Return whether Slurm accepted it."""
+        guard_command = await on_shared_disk(self.install_worker)
         settings = self._settings
         pool = self._pools[size.node.name]
         token = os.urandom(4).hex()
@@ -383,7 +386,7 @@ class Allocations:
         self._count_call()
         try:
             if job.is_on_login_node:
-                await on_shared_disk(login_node.start_worker, job)
+                await on_shared_disk(login_node.start_worker, job, guard_command)
             else:
                 await commands.check_cluster()
                 resting = await resting_hosts.for_new_job(job, pool, sbatch.exclusions(size, pool, *avoided), resting)

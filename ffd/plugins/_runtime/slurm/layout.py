@@ -2,6 +2,8 @@
 
     key.pem                     the certificate and key with which both sides prove their identity
     address                     where the current daemon listens for workers
+    copies/<version>-<digest>/  a copy of ffd from which workers run (`worker_copies`)
+    guard.sh                    sets the bash array `ffd_guard` to the command of the latest daemon's guard
     sbatch                      exists once the database has had an `sbatch` task (`scripts.jobs`)
     cuda/<host>.worked          exists once CUDA has worked on that host (`local.gpus.cuda_health`)
     runs/                       the tasks' files, as on the local runtime
@@ -18,5 +20,7 @@ The guard imports this module, so it uses only the standard library.
 
 KEY, ADDRESS, RUNS, JOBS = "key.pem", "address", "runs", "jobs"
 SBATCH = "sbatch"
+COPIES, GUARD = "copies", "guard.sh"
+GUARD_VARIABLE = "ffd_guard"
 REQUEST, RESTED, OUTPUT = "request", "rested", "slurm.out"
 LEASE, EXITS, NOTICE, ENDED = ".lease", ".exits", ".notice", ".ended"

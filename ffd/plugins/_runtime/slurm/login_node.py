@@ -10,6 +10,7 @@ import glob
 import re
 import subprocess
 import threading
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -25,11 +26,11 @@ POOL = Pool(BatchPool(LOGIN_POOL, _NODE, 1, USUAL_TIME_MS), (), "", frozenset(),
 _OFFLINE = re.compile(r"(?is)cannot (resolve|set up) the Python.*(connect|dns error|timed out|failed to fetch)")
 
 
-def start_worker(job: Job) -> None:
+def start_worker(job: Job, guard_command: Sequence[str]) -> None:
     """Start the job's worker, which outlives the daemon like any other. This blocks on the shared file system."""
     with open(f"{job.directory}/{layout.OUTPUT}", "ab") as output:
         job.process = subprocess.Popen(
-            sbatch.guard_command(job),
+            (*guard_command, *sbatch.guard_arguments(job)),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

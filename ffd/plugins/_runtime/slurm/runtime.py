@@ -47,6 +47,7 @@ from ffd.plugins._runtime.slurm.scripts.job_log import Disk
 from ffd.plugins._runtime.slurm.scripts.jobs import ScriptJobs
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteConnection, RemoteProcess
+from ffd.plugins._runtime.slurm.worker_copies import WorkerCopies
 from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
 from ffd.plugins.interfaces.degradation import Degradation, summarize
 from ffd.plugins.interfaces.task_files import FileRequest, Sender
@@ -60,6 +61,7 @@ RECONNECT_S = 3.0  # how long a new daemon waits for the workers of an earlier o
 SAMPLES_INTERVAL_S = 2.0
 CLOSE_S = 10.0
 PROBED_NODES_COUNT = 3
+EARLIER_JOBS_CHECK_S = 2.0
 
 
 class Parts(NamedTuple):
@@ -175,6 +177,8 @@ class SlurmRuntime:
                 pools = [*pools, login_node.POOL]
             allocations = Allocations(self._settings, pools, jobs_dir, f"ffd-{self._store_id[:8]}-", self._on_change)
             allocations.is_prepared = self._preparations.is_done
+            copies = WorkerCopies(self._store_dir)
+            allocations.install_worker = copies.install
             await on_shared_disk(allocations.load)
             replicas = Replicas(own_dir, self._runs_dir, self._workers, self._logs, self._report, self._preparations)
             allocations.promised_nodes = replicas.promised_nodes
@@ -194,6 +198,7 @@ class SlurmRuntime:
         except OSError as error:
             hint = "set slurm.work_dir to a writable directory that the compute nodes share"
             raise PluginError(f"cannot use {error.filename or self._store_dir}: {error.strerror}", hint=hint) from None
+        self._spawn(_replace_copies(copies, allocations, set(allocations.jobs)))
         self._stop_allocating = self._spawn(allocations.run()).cancel
         self._spawn(listener.send_heartbeats())
         self._spawn(listener.watch_workers())
@@ -441,6 +446,16 @@ class SlurmRuntime:
 
 def _for_allocations(demand: Sequence[Waiting]) -> list[BatchWaiting]:
     return [each for each in demand if isinstance(each, BatchWaiting) and each.pool != SBATCH_POOL.name]
+
+
+async def _replace_copies(copies: WorkerCopies, allocations: Allocations, earlier_tokens: set[str]) -> None:
+    """Make queued jobs start this version. Delete the other copies when the jobs of earlier daemons have ended."""
+    with suppress(OSError):  # The next submission tries again, and reports the error.
+        await on_shared_disk(copies.install)
+    while not earlier_tokens.isdisjoint(allocations.jobs):
+        await asyncio.sleep(EARLIER_JOBS_CHECK_S)
+    with suppress(OSError):
+        await on_shared_disk(copies.remove_earlier)
 
 
 async def _nodes_of_cluster(copy_path: str, with_hidden: bool) -> list[commands.SlurmNode]:

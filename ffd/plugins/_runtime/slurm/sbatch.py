@@ -1,14 +1,14 @@
 """Build the options and the batch script with which a job is submitted.
 
-A queued job can start after an upgrade, so the guard's module path and arguments must keep working in later versions.
+A queued job can start after an upgrade, so later versions must keep `layout.GUARD` and the guard's arguments.
 """
 
 from __future__ import annotations
 
+import os
 import shlex
 
 from ffd.core.text import counted, duration_text
-from ffd.host.installation import module_command
 from ffd.plugins._runtime.slurm import layout
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.planner import MINUTE_MS, WORKER_BYTES
@@ -85,8 +85,8 @@ def exclusions(size: Size, pool: Pool, *avoided: set[str]) -> str:
     return ",".join([*sorted(excluded), *configured])
 
 
-def guard_command(job: Job) -> tuple[str, ...]:
-    return (*module_command(f"{__package__}.guard"), job.directory, str(job.request.lost_after_ms))
+def guard_arguments(job: Job) -> tuple[str, ...]:
+    return job.directory, str(job.request.lost_after_ms)
 
 
 def script(job: Job) -> str:
@@ -94,7 +94,7 @@ def script(job: Job) -> str:
 
     It needs bash, because other shells drop exported functions such as `module`.
     """
-    guard = guard_command(job)
+    store_dir = os.path.dirname(os.path.dirname(job.directory))
     cpus = f"--cpus-per-task={job.request.size.node.slot_count}"
     srun = (
         "srun",
@@ -107,5 +107,11 @@ def script(job: Job) -> str:
         "--kill-on-bad-exit=0",
         "--wait=0",
     )
-    # One task that runs out of memory must not end the other tasks' workers. Old versions have no option for that.
-    return f'#!/bin/bash\nexport FFD_BATCH_HOST="$SLURMD_NODENAME" SLURM_OOM_KILL_STEP=0\n{shlex.join((*srun, *guard))}'
+    lines = (
+        "#!/bin/bash",
+        # One task that runs out of memory must not end the other tasks' workers. Old versions have no option for that.
+        'export FFD_BATCH_HOST="$SLURMD_NODENAME" SLURM_OOM_KILL_STEP=0',
+        f". {shlex.quote(f'{store_dir}/{layout.GUARD}')} || exit",  # once, so that all nodes run the same version
+        f'{shlex.join(srun)} "${{{layout.GUARD_VARIABLE}[@]}}" {shlex.join(guard_arguments(job))}',
+    )
+    return "\n".join(lines)
