@@ -187,14 +187,14 @@ def _comment(lines: str) -> str:
 def document() -> str:
     """Render the workflow file reference.
 
-    Field names and types come from the JSON Schema. Defaults and descriptions come from `FIELD_DOCS`.
+    Field names and types come from the JSON Schema. Defaults and descriptions come from `raw.py`.
     """
-    from ffd.compiler.field_docs import FIELD_DOCS
+    from ffd.compiler.field_docs import field_docs
     from ffd.compiler.schema import type_schema
 
     schema = type_schema()
     parts = [(PARTS / "document.md").read_text(), "## Fields\n"]
-    for name, docs in FIELD_DOCS.items():
+    for name, docs in field_docs().items():
         if name == "document":
             parts.append(_field_table(schema, docs))
             continue

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from ffd.compiler import raw
-from ffd.compiler.field_docs import FIELD_DOCS, FieldDoc
+from ffd.compiler.field_docs import FieldDoc, field_docs, section_name
 from ffd.compiler.submit_time_fields import DOCUMENT_FIELDS, ROLE_FIELDS, TASK_FIELDS
 
 # Fields that accept a submit-time expression in place of their usual type. An empty tuple means all fields.
@@ -30,13 +30,14 @@ _LINK = re.compile(r"\[([^]]+)\]\((?:[\w./-]*?([\w-]+)\.md)?(#[\w-]+)?\)")  # te
 def json_schema() -> dict[str, Any]:
     """Build the JSON Schema for workflow files. Each call returns a new object that the caller may modify."""
     schema = type_schema()
+    docs = field_docs()
     definitions = schema["definitions"]
     for definition in definitions.values():
         _remove_descriptions(definition)  # They would hide those of the fields that have this type.
     for name, section in {"document": schema, **definitions}.items():
         properties = section["properties"]
         for field in properties:
-            properties[field] = _with_description(properties[field], _editor_text(FIELD_DOCS[name][field]))
+            properties[field] = _with_description(properties[field], _editor_text(docs[name][field]))
     return schema
 
 
@@ -79,15 +80,11 @@ def _editor_text(doc: FieldDoc) -> str:
     return f"{text} See {' and '.join(commands)}." if commands else text
 
 
-def _public_name(struct: str) -> str:
-    return struct.removeprefix("Raw").lower()
-
-
 def _public_names(schema: dict[str, Any]) -> dict[str, Any]:
     """Replace internal class names in the schema with user-facing names, e.g. `RawTask` with `task`."""
     text = msgspec.json.encode(schema).decode()
     for name in schema["definitions"]:
-        public = _public_name(name)
+        public = section_name(name)
         text = text.replace(f'"#/definitions/{name}"', f'"#/definitions/{public}"').replace(f'"{name}"', f'"{public}"')
     decoded: dict[str, Any] = msgspec.json.decode(text)
     return decoded

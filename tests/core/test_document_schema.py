@@ -9,7 +9,7 @@ import pytest
 from jsonschema import Draft7Validator
 
 from ffd.compiler import compile_document, json_schema
-from ffd.compiler.field_docs import FIELD_DOCS
+from ffd.compiler.field_docs import field_docs
 from ffd.compiler.source import compile_source, parse_source
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").glob("*.yaml"))
@@ -104,13 +104,19 @@ def test_schema_and_validator_accept_one_empty_group_of_tasks(final: str) -> Non
 def test_every_field_has_one_description_without_links() -> None:
     schema = json_schema()
     sections = {"document": schema, **schema["definitions"]}
-    assert set(sections) == set(FIELD_DOCS)
+    docs = field_docs()
+    assert set(sections) == set(docs)
     for name, section in sections.items():
-        assert set(section["properties"]) == set(FIELD_DOCS[name])
+        assert set(section["properties"]) == set(docs[name])
         for field in section["properties"].values():
             assert field["description"].endswith(".")
             assert "](" not in field["description"]
     assert sections["mig"]["properties"]["count"]["description"] == "The number of slices. Default: 1."
+
+
+def test_a_field_without_a_description_is_refused() -> None:
+    with pytest.raises(TypeError, match=r"RawTask\.note needs a docstring"):
+        field_docs("class RawTask:\n    note: str")
 
 
 def test_no_type_description_hides_that_of_a_field_in_an_editor() -> None:
