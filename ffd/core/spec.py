@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from enum import Enum, auto
 from functools import lru_cache
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -323,6 +324,17 @@ class RoleProgram(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     resources_by_gpus: tuple[Resources, ...] = ()  # as in `Task`
 
 
+class Affects(Enum):
+    """What a change of a task's field affects. The cache and `ffd retry --with` act on it (`workflow.same_work`)."""
+
+    # The work. These fields have no expressions, and are hashed in their order. A new one would change every cache key.
+    PROGRAM = auto()
+    TEMPLATES = auto()  # the work, once the field's expressions are evaluated for an item
+    WORK_IN_PART = auto()  # the work, but only in part or only if the field is set, as code for that field decides
+    GRAPH = auto()  # whether the task runs, and with which items
+    EXECUTION = auto()  # only how the task is run
+
+
 class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The definition of one task in a workflow.
 
@@ -338,56 +350,73 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     A task with gang roles has the program of its lead role and the `resources` of its largest role. See `core.roles`.
     """
 
-    name: str
-    kind: TaskKind
-    needs: tuple[Need, ...] = ()  # declared dependencies and those inferred from expressions; unique, in file order
-    when: str = ""  # a boolean CEL expression; empty means that the task always runs
-    script: str = ""
-    bindings: dict[str, str] = {}
-    argv: tuple[Text, ...] = ()
-    function: str = ""
+    name: Annotated[str, Affects.PROGRAM]
+    kind: Annotated[TaskKind, Affects.PROGRAM]
+    # Declared dependencies and those inferred from expressions; unique, in file order.
+    needs: Annotated[tuple[Need, ...], Affects.GRAPH] = ()
+    when: Annotated[str, Affects.GRAPH] = ""  # a boolean CEL expression; empty means that the task always runs
+    script: Annotated[str, Affects.PROGRAM] = ""
+    bindings: Annotated[dict[str, str], Affects.TEMPLATES] = {}
+    argv: Annotated[tuple[Text, ...], Affects.TEMPLATES] = ()
+    function: Annotated[str, Affects.PROGRAM] = ""
     # Plain JSON values. A string with `${{ }}` is stored as {"$cel": [part, ...]}, using `Template.parts`.
-    with_: dict[str, Any] = {}
-    image: str = ""
-    env: dict[str, Text] = {}  # the variables, and the fields that only `core.packed_env` packs and reads
-    files: dict[str, Text] = {}  # relative path -> content
-    workdir: Text = ""
-    resources: Resources = Resources()
-    gang: Gang = Gang()
-    matrix: dict[str, tuple[Any, ...]] = {}  # key -> values; one item per combination, and the last key varies fastest
-    foreach: tuple[Any, ...] | Template | None = None  # a Template is exactly one expression that yields a list
-    max_parallel: int = 0  # maximum number of concurrent items; 0 means unlimited
-    retry: Retry = Retry()
-    timeouts: Timeouts = Timeouts()
-    outputs: dict[str, OutputType] = {}
-    checkpoint: Checkpoint | None = None
-    line: int = 0  # the task's line in the workflow file, for messages; 0 if unknown
-    allow_failure: bool = False  # a failure does not fail the workflow and still satisfies plain dependencies
-    file_names: dict[str, Template] = {}  # the parsed form of each path in `files` that contains expressions
-    volumes: tuple[Volume, ...] = ()  # the claims, including the workflow's `storage`, which every task mounts
-    template: str = ""  # name of a pod template in the daemon's settings
-    secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of a secret; only the runtime sees the value
-    cache: Cache | None = None
-    approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
-    preemptible: bool = True  # if False, the task is not preempted as long as its project's nominal quota covers it
+    with_: Annotated[dict[str, Any], Affects.TEMPLATES] = {}
+    image: Annotated[str, Affects.PROGRAM] = ""
+    # The variables, and the fields that only `core.packed_env` packs and reads.
+    env: Annotated[dict[str, Text], Affects.TEMPLATES] = {}
+    files: Annotated[dict[str, Text], Affects.TEMPLATES] = {}  # relative path -> content
+    workdir: Annotated[Text, Affects.TEMPLATES] = ""
+    resources: Annotated[Resources, Affects.WORK_IN_PART] = Resources()
+    gang: Annotated[Gang, Affects.WORK_IN_PART] = Gang()
+    # Key -> values; one item per combination, and the last key varies fastest.
+    matrix: Annotated[dict[str, tuple[Any, ...]], Affects.GRAPH] = {}
+    # A Template is exactly one expression that yields a list.
+    foreach: Annotated[tuple[Any, ...] | Template | None, Affects.GRAPH] = None
+    max_parallel: Annotated[int, Affects.EXECUTION] = 0  # maximum number of concurrent items; 0 means unlimited
+    retry: Annotated[Retry, Affects.EXECUTION] = Retry()
+    timeouts: Annotated[Timeouts, Affects.EXECUTION] = Timeouts()
+    outputs: Annotated[dict[str, OutputType], Affects.PROGRAM] = {}
+    checkpoint: Annotated[Checkpoint | None, Affects.WORK_IN_PART] = None
+    line: Annotated[int, Affects.EXECUTION] = 0  # the task's line in the workflow file, for messages; 0 if unknown
+    # A failure does not fail the workflow and still satisfies plain dependencies.
+    allow_failure: Annotated[bool, Affects.EXECUTION] = False
+    # The parsed form of each path in `files` that contains expressions.
+    file_names: Annotated[dict[str, Template], Affects.TEMPLATES] = {}
+    # The claims, including the workflow's `storage`, which every task mounts.
+    volumes: Annotated[tuple[Volume, ...], Affects.PROGRAM] = ()
+    template: Annotated[str, Affects.EXECUTION] = ""  # name of a pod template in the daemon's settings
+    # Environment variable -> NAME/KEY of a secret; only the runtime sees the value.
+    secrets: Annotated[dict[str, str], Affects.PROGRAM] = {}
+    cache: Annotated[Cache | None, Affects.WORK_IN_PART] = None
+    # Approvers as user:NAME or group:NAME; any one suffices; empty if not required.
+    approve: Annotated[tuple[str, ...], Affects.EXECUTION] = ()
+    # If False, the task is not preempted as long as its project's nominal quota covers it.
+    preemptible: Annotated[bool, Affects.EXECUTION] = True
     # The fields of `resources` and `gang` that are evaluated per item. See `compiler.item_requests`.
     # With gang roles, each key starts with the role's name, as in `trainer.gpus`.
-    request_fields: dict[str, Text] = {}
-    resources_by_gpus: tuple[Resources, ...] = ()  # `resources` with the runtime's defaults, by per-item GPU count
-    stored_on_failure: tuple[str, ...] = ()  # the names of the artifacts with `store_on_failure`
-    role_programs: dict[str, RoleProgram] = {}  # by the names in `gang.roles`
+    request_fields: Annotated[dict[str, Text], Affects.WORK_IN_PART] = {}
+    # `resources` with the runtime's defaults, by per-item GPU count.
+    resources_by_gpus: Annotated[tuple[Resources, ...], Affects.EXECUTION] = ()
+    # The names of the artifacts with `store_on_failure`.
+    stored_on_failure: Annotated[tuple[str, ...], Affects.EXECUTION] = ()
+    role_programs: Annotated[dict[str, RoleProgram], Affects.WORK_IN_PART] = {}  # by the names in `gang.roles`
     # The dependencies that the author listed, as opposed to inferred ones. Set only where a cache key may need them.
-    written_needs: tuple[str, ...] = ()
-    optional_checkpoint: tuple[str, ...] = ()  # the names of the artifacts with that field
-    pause_on_nan: bool = False
-    result_types: dict[str, str] = {}  # on a join task, the type in expressions of each of `SubworkflowCopy.results`
-    read_only_inputs: tuple[str, ...] = ()  # the paths of the inputs with `read_only`
-    follows_checkpoints: bool = False  # `foreach` is `tasks.T.checkpoints`, and the task gains items while T runs
-    accept_doubts: tuple[str, ...] = ()  # the kinds of doubts that are not raised for this task
+    written_needs: Annotated[tuple[str, ...], Affects.WORK_IN_PART] = ()
+    # The names of the artifacts with that field.
+    optional_checkpoint: Annotated[tuple[str, ...], Affects.EXECUTION] = ()
+    pause_on_nan: Annotated[bool, Affects.EXECUTION] = False
+    # On a join task, the type in expressions of each of `SubworkflowCopy.results`.
+    result_types: Annotated[dict[str, str], Affects.EXECUTION] = {}
+    read_only_inputs: Annotated[tuple[str, ...], Affects.EXECUTION] = ()  # the paths of the inputs with `read_only`
+    # `foreach` is `tasks.T.checkpoints`, and the task gains items while T runs.
+    follows_checkpoints: Annotated[bool, Affects.GRAPH] = False
+    # The kinds of doubts that are not raised for this task.
+    accept_doubts: Annotated[tuple[str, ...], Affects.EXECUTION] = ()
     # The mount paths of the scratch volumes, sorted. They end with the attempt, so they are not among `volumes`, and
     # none is inside one of those.
-    scratch_dirs: tuple[str, ...] = ()
-    is_scratch_private: bool = False  # set at submission if the runtime gives each replica its own `scratch_dirs`
+    scratch_dirs: Annotated[tuple[str, ...], Affects.WORK_IN_PART] = ()
+    # Set at submission if the runtime gives each replica its own `scratch_dirs`.
+    is_scratch_private: Annotated[bool, Affects.EXECUTION] = False
 
     @property
     def _lists_checkpoints(self) -> bool:

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core.cache.cache_key import HASHED_FIELDS
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
 from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import InputsRead
 from ffd.core.spec import Cache, Spec, Task
+from ffd.core.workflow.same_work import PROGRAM_FIELDS, TEMPLATE_FIELDS
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 
@@ -89,42 +89,10 @@ def test_task_definition_affects_the_cache_key(case: str) -> None:
     assert not run(cluster, task(first)), "both results are cached"
 
 
-def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
-    """Add each new field to `HASHED_FIELDS` or to one of the sets below."""
-    rendered = {"argv", "with_", "env", "files", "file_names", "workdir", "bindings", "checkpoint"}
-    indirect = {
-        "gang",
-        "needs",
-        "written_needs",
-        "foreach",
-        "matrix",
-        "cache",
-        "request_fields",
-        "scratch_dirs",
-    }  # Hashed in part or indirectly.
-    excluded = {
-        "when",
-        "resources_by_gpus",
-        "resources",
-        "max_parallel",
-        "retry",
-        "timeouts",
-        "line",
-        "allow_failure",
-        "template",
-        "approve",
-        "preemptible",
-        "stored_on_failure",
-        "optional_checkpoint",
-        "follows_checkpoints",  # Such a task is not cached.
-        "pause_on_nan",
-        "read_only_inputs",
-        "accept_doubts",
-        "is_scratch_private",
-        "result_types",  # Only joins have it, and they are not cached.
-    }
-    by_role = {"role_programs"}  # Each is hashed like a task; see test_same_work.py.
-    assert set(Task.__struct_fields__) == {*HASHED_FIELDS, *rendered, *indirect, *excluded, *by_role}
+def test_the_marks_name_the_fields_that_a_key_hashes() -> None:
+    """Stored keys depend on the order of `PROGRAM_FIELDS`. A new template also needs its place in `RenderedTask`."""
+    assert PROGRAM_FIELDS == ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
+    assert set(TEMPLATE_FIELDS) == {"argv", "with_", "env", "files", "file_names", "workdir", "bindings"}
 
 
 def test_items_keep_cached_results_when_their_index_changes() -> None:

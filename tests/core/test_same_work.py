@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
+import msgspec
 import pytest
 
 from ffd.core import events as ev
 from ffd.core.commands import Done, Retry
 from ffd.core.reports import InputsRead
-from ffd.core.spec import Task
-from ffd.core.workflow.same_work import EXECUTION_FIELDS, GRAPH_FIELDS, PROGRAM_FIELDS, TEMPLATE_FIELDS
+from ffd.core.spec import Affects, Task
+from ffd.core.workflow.same_work import fields_by_mark
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 
@@ -38,10 +39,10 @@ def run(cluster: Cluster, text: str, **params: Any) -> list[str]:
     return executed(cluster, submit(from_yaml(text), params))
 
 
-def test_every_task_field_has_a_role() -> None:
-    groups = (*PROGRAM_FIELDS, *TEMPLATE_FIELDS, *GRAPH_FIELDS, *EXECUTION_FIELDS, "gang", "checkpoint", "cache")
-    groups += ("role_programs", "scratch_dirs")
-    assert sorted(groups) == sorted(Task.__struct_fields__)
+@pytest.mark.parametrize("hint", [str, Annotated[str, "text"], Annotated[str, Affects.GRAPH, Affects.PROGRAM]])
+def test_a_task_field_needs_one_mark(hint: Any) -> None:
+    with pytest.raises(TypeError, match=r"NewTask\.note needs one mark"):
+        fields_by_mark(msgspec.defstruct("NewTask", [("note", hint, "")], bases=(Task,)))
 
 
 def roles(second: str, others: str = "retry: 0") -> str:

@@ -46,7 +46,6 @@ from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_par
 from ffd.core.workflow.files.run_inputs import listed_uris, with_run_inputs
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import (
-    PROGRAM_FIELDS,
     declared_files,
     encode,
     program,
@@ -57,7 +56,6 @@ from ffd.core.workflow.same_work import (
 
 # (argv, function arguments, environment, files, working directory, checkpoint path)
 RenderedTask = tuple[tuple[str, ...], dict[str, Any], dict[str, str], dict[str, str], str, str]
-HASHED_FIELDS: Final = PROGRAM_FIELDS  # the task fields that contain no expressions and are hashed as they are
 # A task does not use the cache if one of its dependencies has one of these outcomes (see `workflow.outcomes`).
 UNCACHEABLE_OUTCOMES: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})
 KEY_BYTES: Final = 16

@@ -17,32 +17,36 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 
 from ffd.compiler.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core.expr import references
 from ffd.core.roles import role_tasks
-from ffd.core.spec import SUBWORKFLOW_SEPARATOR, GangRole, Need, Task, Template, Text
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Affects, GangRole, Need, Task, Template, Text
 from ffd.core.workflow.copies.computed_copies import list_producers
 from ffd.core.workflow.copies.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
-# Every field of `Task` is in one of these groups, except for `gang`, `checkpoint` and `cache`, which count in part.
-# `scratch_dirs` counts like the `PROGRAM_FIELDS` if it is set.
-# Each of `role_programs` counts like a task, with its `ports` but without `ready` and `restart_count`.
-PROGRAM_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
-TEMPLATE_FIELDS: Final = ("bindings", "argv", "with_", "env", "files", "file_names", "workdir")
-# These fields decide whether the task runs, and with which items.
-GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix", "follows_checkpoints")
-# These fields affect only how a task is run. The exception is the GPU count of a gang (see `program`).
-EXECUTION_FIELDS: Final = (
-    "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
-    "preemptible", "request_fields", "resources_by_gpus", "stored_on_failure", "written_needs", "optional_checkpoint",
-    "pause_on_nan", "result_types", "read_only_inputs", "accept_doubts", "is_scratch_private",
-)  # fmt: skip
+
+def fields_by_mark(struct: type[msgspec.Struct]) -> dict[Affects, tuple[str, ...]]:
+    """Group the fields of `struct` by their marks, in the order of their declaration. Each field needs one mark."""
+    hints = get_type_hints(struct, include_extras=True)
+    groups: dict[Affects, tuple[str, ...]] = dict.fromkeys(Affects, ())
+    for field in struct.__struct_fields__:
+        marks = [each for each in getattr(hints[field], "__metadata__", ()) if isinstance(each, Affects)]
+        if len(marks) != 1:
+            raise TypeError(f"{struct.__name__}.{field} needs one mark, as in Annotated[str, Affects.EXECUTION]")
+        groups[marks[0]] += (field,)
+    return groups
+
+
+_FIELDS: Final = fields_by_mark(Task)
+PROGRAM_FIELDS: Final = _FIELDS[Affects.PROGRAM]
+TEMPLATE_FIELDS: Final = _FIELDS[Affects.TEMPLATES]
+GRAPH_FIELDS: Final = _FIELDS[Affects.GRAPH]
 
 EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files
 _PATH = re.compile(r"/|\.[A-Za-z]\w{0,11}$")  # a slash, or a file name extension
