@@ -11,7 +11,7 @@ sub-workflow, this applies to each of its main tasks.
 from __future__ import annotations
 
 from ffd.core.spec import Task
-from ffd.core.workflow.files.input_artifacts import file_artifacts
+from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.same_work import upstream_tasks
 

@@ -34,7 +34,7 @@ from ffd.core.reports import ArtifactsChecked, ChangedReads, ReplicaExited
 from ffd.core.spec import SCHEME, STORED_SCHEME, Task
 from ffd.core.workflow.doubts import of_result
 from ffd.core.workflow.files.artifact_changes import is_reusable
-from ffd.core.workflow.files.input_artifacts import file_artifacts
+from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.one_line import SPLIT_DATA_VARIABLE
 from ffd.core.workflow.outputs import stored_elements

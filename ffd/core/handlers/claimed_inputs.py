@@ -23,8 +23,8 @@ from ffd.core.model import AttemptId
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
 from ffd.core.workflow.expr_context import ExprContext
-from ffd.core.workflow.files.input_artifacts import file_artifacts
 from ffd.core.workflow.files.path_claims import SAME_EVERYWHERE, artifact_path
+from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 _RUNTIME_VARIABLE: Final = re.compile(rf"\$\{{?({'|'.join(SAME_EVERYWHERE)})\b")

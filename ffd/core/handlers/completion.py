@@ -57,7 +57,7 @@ from ffd.core.workflow.checkpoints.kept import awaits_checkpoints, checkpoint_of
 from ffd.core.workflow.copies.subworkflows import failing_inner_task, unstarted_subworkflow
 from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.expr_context import evaluate_when, fan_out
-from ffd.core.workflow.files.input_artifacts import duplicate_path_error
+from ffd.core.workflow.files.duplicate_paths import duplicate_path_error
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outcomes import BLOCKING_OUTCOMES
 from ffd.core.workflow.progress import progress_after

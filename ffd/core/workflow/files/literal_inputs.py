@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ffd._portable.command_words import join_path, parse_command
 from ffd.compiler.cache import has_file_artifacts
 from ffd.core.effects import Artifact, Launch
-from ffd.core.workflow.files.input_artifacts import file_artifacts
+from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 

@@ -26,8 +26,8 @@ from ffd.core.packed_env import (
     python_request,
     shell_settings,
 )
-from ffd.core.workflow.files.input_artifacts import referenced_tasks
 from ffd.core.workflow.files.later_commands import later_commands
+from ffd.core.workflow.files.referenced_tasks import referenced_tasks
 from ffd.core.workflow.files.s3_inputs import expected_checksums, possible_editors
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.metric_outputs import metric_outputs
