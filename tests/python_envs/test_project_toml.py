@@ -35,6 +35,7 @@ def test_members_are_found_in_each_notation(text):
 )
 def test_invalid_files_name_nothing(text, tmp_path):
     (tmp_path / "pyproject.toml").write_text(text)
+    (tmp_path / "setup.cfg").write_text(text)
     assert UvSettings(text).locations == build_paths("pyproject.toml", text) == []
     assert declared_commands(tmp_path) == {}
 

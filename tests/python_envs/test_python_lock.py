@@ -594,6 +594,9 @@ def test_the_project_has_its_commands_if_uv_would_install_it(
         ("pyproject.toml", '[project]\ngui-scripts."a.b" = "m.n : f"'),
         ("pyproject.toml", '[tool.poetry.scripts]\n"a.b" = "m.n:f"'),
         ("setup.cfg", "[options.entry_points]\nconsole_scripts =\n    a.b = m.n:f\nother =\n    c = m:g\n"),
+        ("setup.cfg", "\ufeff[options.entry_points]\r\ngui_scripts:\r\n  # c = m:g\r\n\r\n  a.b = m.n:f\r\n"),
+        ("setup.cfg", "[options.entry_points]\nconsole_scripts = a.b = m.n:f\n[other]\nconsole_scripts = c = m:g %"),
+        ("setup.py", 'setup(entry_points=dict(console_scripts=["a.b = m.n:f"], other=["c = m:g"]))'),
         ("setup.py", 'setup(entry_points={"console_scripts": [\n "a.b=m.n:f",\n], "other": ["c=m:g"]})'),
     ],
 )

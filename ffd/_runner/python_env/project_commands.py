@@ -6,6 +6,7 @@ shared by tasks with different snapshots, so each command finds that directory t
 
 from __future__ import annotations
 
+import configparser
 import re
 import shlex
 from collections.abc import Mapping
@@ -17,7 +18,8 @@ from ffd._runner.python_env.uv_settings import read_toml, table_at, toml_entries
 _TABLES = ("project.scripts", "project.gui-scripts", "tool.poetry.scripts")
 _TARGET = r"([\w.]+) *: *([\w.]+)"
 _ENTRY_POINT = re.compile(rf"""(?:^|["'])[ \t]*(\w[\w.-]*) *= *{_TARGET}""", re.MULTILINE)
-_SCRIPTS_GROUP = re.compile(r"""(?:console|gui)_scripts(?:["']\s*:\s*\[([^]]*)|\s*=((?:.*\n?)(?:[ \t]+.*:.*\n?)*))""")
+# A list in setup.py, as in `"console_scripts": [...]` or `dict(console_scripts=[...])`.
+_SCRIPTS_LIST = re.compile(r"""(?:console|gui)_scripts["']?\s*[:=]\s*(\[[^]]*|\([^)]*)""")
 # The first lines are both a shell command and a Python string, because `#!` cannot name a long path or one with spaces.
 _COMMAND = """#!/bin/sh
 '''exec' {python} "$0" "$@"
@@ -36,15 +38,25 @@ def declared_commands(directory: Path) -> dict[str, str]:
     """Return `module:function` for each command that the metadata files of the project in `directory` spell out."""
 
     def read(name: str) -> str:
-        return (directory / name).read_text("utf-8", "replace") if (directory / name).is_file() else ""
+        return (directory / name).read_text("utf-8-sig", "replace") if (directory / name).is_file() else ""
 
-    groups = _SCRIPTS_GROUP.findall(f"{read('setup.cfg')}\n\n{read('setup.py')}")
-    found = [entry for group in groups for entry in _ENTRY_POINT.findall("".join(group))]
+    groups = [*_setup_cfg_groups(read("setup.cfg")), *_SCRIPTS_LIST.findall(read("setup.py"))]
+    found = [entry for group in groups for entry in _ENTRY_POINT.findall(group)]
     document, _ = read_toml(read("pyproject.toml"))
     for table in _TABLES:
         for keys, target in toml_entries(table_at(document, table)):  # Poetry also allows `name = {callable = "a:b"}`.
             found += _ENTRY_POINT.findall(f"{keys[0]}={target}")
     return {name: f"{module}:{function}" for name, module, function in found}
+
+
+def _setup_cfg_groups(text: str) -> list[str]:
+    """Return the lists of commands in a setup.cfg. An invalid file has none, and its build reports the error."""
+    parser = configparser.ConfigParser(interpolation=None, strict=False)
+    try:
+        parser.read_string(text)
+    except configparser.Error:
+        return []
+    return [parser.get("options.entry_points", group, fallback="") for group in ("console_scripts", "gui_scripts")]
 
 
 def add_project_commands(venv: str, directory: str, commands: Mapping[str, str]) -> None:
