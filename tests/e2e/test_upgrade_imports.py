@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -24,6 +25,14 @@ from support.tiers import full_except
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
+SCRIPTS = (
+    "_runner/artifacts/truncations.py",
+    "plugins/_runtime/local/exec_monitor.py",
+    "plugins/_runtime/local/mask_secrets.py",
+    "plugins/_runtime/local/wait_for_rank0.py",
+    "plugins/_runtime/slurm/guard.py",
+    "plugins/checksums.py",
+)
 PROGRAM = """
 import importlib, os, sys
 sys.path.insert(0, os.path.abspath("site"))
@@ -34,7 +43,6 @@ importlib.invalidate_caches()
 
 from ffd import *
 from ffd.aio import *
-import ffd.sdk.task_api.live, ffd.sdk.task_api.outside, ffd.sdk.task_api.transport, ffd.sdk.task_api.json_transport
 {after}
 """
 
@@ -54,12 +62,12 @@ def imports_in(node: ast.AST) -> Iterator[str]:
 
 
 @cache
-def sdk_imports() -> str:
-    paths = [ROOT / "ffd/aio.py", *sorted(ROOT.glob("ffd/sdk/**/*.py"))]
+def sdk_imports(source: Path) -> str:
+    paths = [source / "ffd/aio.py", *sorted(source.glob("ffd/sdk/**/*.py"))]
     return "\n".join(statement for path in paths for statement in imports_in(ast.parse(path.read_text())))
 
 
-def run_across_upgrade(release: Path, directory: Path, before: str, after: str = "") -> None:
+def run_across_upgrade(release: Path, directory: Path, before: str, after: str) -> None:
     (directory / "site").symlink_to(release)
     (directory / "upgraded").symlink_to(ROOT)
     program = PROGRAM.format(before=before, version=release.name, after=after)
@@ -71,8 +79,17 @@ def run_across_upgrade(release: Path, directory: Path, before: str, after: str =
 
 
 def test_a_program_that_has_not_used_the_sdk_loads_the_new_one(release: Path, tmp_path: Path) -> None:
-    run_across_upgrade(release, tmp_path, "import ffd, ffd.errors", sdk_imports())
+    run_across_upgrade(release, tmp_path, "import ffd, ffd.errors", sdk_imports(ROOT))
 
 
 def test_a_program_that_has_used_the_sdk_loads_its_other_modules(release: Path, tmp_path: Path) -> None:
-    run_across_upgrade(release, tmp_path, "import ffd; ffd.log")
+    run_across_upgrade(release, tmp_path, "import ffd; ffd.log", sdk_imports(release))
+
+
+def test_the_programs_that_running_workers_and_tasks_start_still_exist(release: Path) -> None:
+    """A worker of 0.11.0 and a local task's wrapper start these from the installation, by path or by name."""
+    for script in SCRIPTS:
+        assert (ROOT / "ffd" / script).is_file()
+    statements = re.findall(r"; (from ffd\.[\w.]+ import \w+);", (release / "ffd/_runner/sampling/gpus.py").read_text())
+    assert statements
+    subprocess.run([sys.executable, "-S", "-c", "\n".join(statements)], cwd=ROOT, check=True)
