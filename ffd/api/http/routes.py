@@ -23,7 +23,7 @@ from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.diff_route import DIFF_ROUTE
 from ffd.api.http.export_routes import EXPORT_ROUTES
-from ffd.api.http.log_route import LOG_ROUTE
+from ffd.api.http.log_route import LOG_ROUTES
 from ffd.api.http.notice_route import NOTICE_ROUTE
 from ffd.api.http.page_routes import OVERVIEW_ROUTES, PROVIDERS_ROUTE
 from ffd.api.http.ranking_route import RANKING_ROUTE
@@ -515,7 +515,7 @@ ROUTES: tuple[Route, ...] = (
     *STORAGE_ROUTES,
     *SCHEDULE_ROUTES,
     *TASK_ROUTES,
-    LOG_ROUTE,
+    *LOG_ROUTES,
     USE_ROUTE,
     PROVIDERS_ROUTE,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),

@@ -73,6 +73,11 @@ declare namespace Api {
     point_count?: number; offset?: number; reused_from?: string; }
   interface JsonSeriesPage { series?: Array<JsonSeries>; names?: Array<string>; warnings?: Array<string>; next?: string;
     dropped_reason?: string; }
+  interface LogBytes { attempt: number; offset: number; next_offset: number; eof: boolean; dropped_bytes: number;
+    notice: string; data: string; }
+  interface LogMatch { offset: number; text: string; }
+  interface LogMatches { attempt: number; offset: number; next_offset: number; eof: boolean; dropped_bytes: number;
+    notice: string; matches: Array<LogMatch>; unfinished: LogMatch | null; }
   interface LogPiece { attempt: number; rank: number; offset: number; next_offset: number; dropped_bytes: number;
     eof: boolean; text: string; dropped_reason?: string; dropped_detail?: string; }
   interface MapNode { name: string; total_millis: number; state?: string; used_millis?: Record<string, number>;

@@ -1,15 +1,16 @@
-// Read one replica's log forward, in whole lines. Offsets count bytes, but the API returns decoded text.
+// Read one replica's log forward: all its lines, or those that the daemon finds for a search.
 
 import { get } from "./api.js";
 
 /** @typedef {{offset: number, text: string, isNotice?: boolean}} Line */
 
-const INVALID = "\ufffd"; // replaces one to three bytes that are not UTF-8
-const encoder = new TextEncoder();
+const decoder = new TextDecoder();
 
-/** @param {string} text */
-function byteLength(text) {
-  return encoder.encode(text).length;
+/** Convert the result of `atob`, which has a character for each byte. @param {string} binary */
+export function bytesOf(binary) {
+  const bytes = new Uint8Array(binary.length);
+  for (let index = 0; index < bytes.length; index++) bytes[index] = binary.charCodeAt(index);
+  return bytes;
 }
 
 export class LogReader {
@@ -22,18 +23,19 @@ export class LogReader {
   isAtEnd = false;
   /** Where the current line starts, if that is before `next`. @type {number | undefined} */
   #lineStart;
-  /** Why the rest of the log is delayed, or "". */
-  waiting = "";
+  #notice = ""; // the latest one, which each read of a log that is gone repeats
 
   /**
    * @param {string} path
    * @param {import("./router.js").Params} params
    * @param {number} offset Reading starts with the first line from here on. A negative offset counts from the end.
+   * @param {{search?: string, matchAt?: number}} options The text to search for, or where a match starts that must be shown.
    */
-  constructor(path, params, offset) {
+  constructor(path, params, offset, options) {
     this.path = path;
     this.params = params;
-    this.next = offset > 0 ? offset - 1 : offset; // The byte before shows whether a line starts here.
+    this.options = options;
+    this.next = offset > 0 && !options.search ? offset - 1 : offset; // The byte before shows whether a line starts here.
   }
 
   /**
@@ -42,53 +44,61 @@ export class LogReader {
    * @param {AbortSignal} signal
    */
   async read(limitBytes, signal) {
-    /** @type {Api.LogPiece} */
-    const piece = await get(this.path, { ...this.params, offset: this.next, limit_bytes: limitBytes }, signal);
-    if (this.attempt && piece.attempt !== this.attempt) return null;
-    this.attempt = piece.attempt;
-    this.isAtEnd = piece.eof;
-    this.waiting = piece.dropped_reason === "waiting" ? `The log is waiting: ${piece.dropped_detail}.` : "";
-    if (!piece.attempt) return [];
+    const { search } = this.options;
+    /** @type {Api.LogBytes | Api.LogMatches} */
+    const part = await get(`${this.path}/${search ? "search" : "bytes"}`, { ...this.params, text: search, offset: this.next, limit_bytes: limitBytes }, signal);
+    if (this.attempt && part.attempt !== this.attempt) return null;
+    this.attempt = part.attempt;
+    this.isAtEnd = part.eof;
+    if (!part.attempt) return [];
+    const lines = "matches" in part ? this.#takeMatches(part) : this.#takeLines(part, limitBytes);
+    if (part.notice && part.notice !== this.#notice) lines.unshift({ offset: part.offset - part.dropped_bytes, text: part.notice, isNotice: true });
+    this.#notice = part.notice;
+    return lines;
+  }
 
-    const { text } = piece;
-    let wholeChars = text.lastIndexOf("\n") + 1;
-    const lastUpdate = text.slice(Math.max(0, text.lastIndexOf("\r", text.length - 2)));
-    if (!wholeChars && !piece.eof && !gapNotice(piece) && byteLength(lastUpdate) < (piece.next_offset - piece.offset) / 2) {
-      // A progress bar fills the whole piece. Only its last update can be visible.
-      this.#lineStart ??= piece.offset;
-      [this.next, this.unfinished] = [piece.next_offset - byteLength(lastUpdate), ""];
+  /** @param {Api.LogMatches} part @returns {Line[]} */
+  #takeMatches(part) {
+    this.next = part.next_offset;
+    this.unfinished = part.unfinished?.text ?? "";
+    return part.matches;
+  }
+
+  /** @param {Api.LogBytes} part @param {number} limitBytes @returns {Line[]} */
+  #takeLines(part, limitBytes) {
+    const data = withOwnLine(atob(part.data), (this.options.matchAt ?? -1) - part.offset);
+    const isFull = data.length >= limitBytes;
+    let end = data.lastIndexOf("\n") + 1;
+    const lastUpdate = data.lastIndexOf("\r", data.length - 2);
+    if (!end && !part.eof && isFull && !part.notice && lastUpdate > data.length / 2) {
+      // A progress bar fills the whole part. Only its last update can be visible.
+      this.#lineStart ??= part.offset;
+      [this.next, this.unfinished] = [part.offset + lastUpdate, ""];
       return [];
     }
-    const [whole, rest] = [text.slice(0, wholeChars), text.slice(wholeChars)];
-    if (!wholeChars && !piece.eof) [wholeChars, this.next] = [text.length, piece.next_offset]; // a very long line
-    else if (!whole.includes(INVALID)) this.next = piece.offset + byteLength(whole);
-    else if (!rest.includes(INVALID)) this.next = piece.next_offset - byteLength(rest);
-    else [wholeChars, this.next] = [text.length, piece.next_offset]; // The length of neither part is known.
-    this.unfinished = piece.eof ? text.slice(wholeChars) : "";
+    if (!part.eof && !(end && isFull)) end = data.length; // a very long line, or one that a gap cuts
+    this.next = part.offset + end;
+    this.unfinished = part.eof ? decoder.decode(bytesOf(data.slice(end))) : "";
 
-    const isAscii = text.length === piece.next_offset - piece.offset;
-    let offset = piece.offset;
-    /** @type {Line[]} */
-    const lines = (wholeChars ? text.slice(0, wholeChars).replace(/\n$/, "").split("\n") : []).map((each) => {
-      const line = { offset, text: each };
-      offset += 1 + (isAscii ? each.length : byteLength(each.replaceAll(INVALID, "?")));
+    let offset = part.offset;
+    const lines = (end ? data.slice(0, end).replace(/\n$/, "").split("\n") : []).map((each) => {
+      const line = { offset, text: decoder.decode(bytesOf(each)) };
+      offset += each.length + 1;
       return line;
     });
-    const first = this.#lineStart ?? piece.offset;
+    const first = this.#lineStart ?? part.offset;
     if (lines.length) [lines[0].offset, this.#lineStart] = [first, undefined];
     if (this.start === undefined) {
-      const mayStartInLine = first > 0 && !piece.dropped_bytes && lines.length > 1;
+      const mayStartInLine = first > 0 && !part.dropped_bytes && lines.length > 1;
       if (mayStartInLine) lines.shift();
-      this.start = mayStartInLine ? lines[0].offset : first - piece.dropped_bytes;
+      this.start = mayStartInLine ? lines[0].offset : first - part.dropped_bytes;
     }
-    const notice = gapNotice(piece);
-    return notice ? [{ offset: piece.offset, text: notice, isNotice: true }, ...lines] : lines;
+    return lines;
   }
 }
 
-/** @param {Api.LogPiece} piece */
-export function gapNotice({ dropped_bytes, dropped_reason, dropped_detail, offset }) {
-  if (dropped_reason === "waiting" || (!dropped_bytes && !dropped_reason)) return "";
-  const what = dropped_bytes ? `bytes ${offset - dropped_bytes} to ${offset} of the log are` : "the log is";
-  return `-- ${what} ${dropped_reason || "truncated"}${dropped_detail ? `: ${dropped_detail}` : ""} --`;
+/** Put the text at `start` on a line of its own, so that a progress bar does not overwrite it. @param {string} data @param {number} start */
+function withOwnLine(data, start) {
+  if (start < 0 || start >= data.length) return data;
+  return data.slice(0, start).replace(/\r$/, "\n") + data.slice(start).replace(/^([^\r\n]*)\r(?!\n)/, "$1\n");
 }

@@ -1,4 +1,4 @@
-// Find and draw the matching lines of logs, and search all ranks of a gang, one after another.
+// Draw the lines of logs, and search all ranks of a gang, one after another.
 
 import { poll } from "./api.js";
 import { h, patch } from "./dom.js";
@@ -12,11 +12,6 @@ export const MAX_SEARCHED_BYTES = 64 << 20; // before the user must ask for more
 export const MAX_MATCHES = 1_000;
 const CONTEXT_BYTES = 1_000; // before a match that the user opens
 
-/** Return whether a line has the text, in any case. A notice of missing bytes always matches. @param {Line} line @param {string} search */
-export function isMatch(line, search) {
-  return line.isNotice || format.terminalLine(line.text).toLowerCase().includes(search.toLowerCase());
-}
-
 /** Draw a line. A match of `search` links to its place in the log. @param {Line} line @param {string} search @param {number} [rank] To show before the line. */
 export function lineElement({ offset, text, isNotice }, search, rank) {
   const [plain, word] = [format.terminalLine(text), search || param("mark")];
@@ -25,7 +20,7 @@ export function lineElement({ offset, text, isNotice }, search, rank) {
   if (rank !== undefined) content.unshift(h("span", { class: "rank" }, `rank ${rank}  `));
   const props = { class: isNotice ? "line gap" : "line", "data-offset": offset };
   if (!search || isNotice) return h("div", props, content);
-  return h("a", { ...props, href: hrefWith({ ...(rank === undefined ? {} : { rank }), search: "", mark: search, offset: Math.max(0, offset - CONTEXT_BYTES) }) }, content);
+  return h("a", { ...props, href: hrefWith({ ...(rank === undefined ? {} : { rank }), search: "", mark: search, at: offset, offset: Math.max(0, offset - CONTEXT_BYTES) }) }, content);
 }
 
 /**
@@ -55,20 +50,18 @@ export function gangSearch(signal, search, ranksCount, newReader) {
 
   const { errors, refresh } = poll(signal, async () => {
     const offset = reader.next;
-    const lines = await reader.read(SEARCH_BYTES, signal);
-    if (!lines || !reader.attempt) {
-      drawFooter(lines ? "No attempt has started, so there is no log." : "A new attempt has started. Search again.");
+    const matches = await reader.read(SEARCH_BYTES, signal);
+    if (!matches || !reader.attempt) {
+      drawFooter(matches ? "No attempt has started, so there is no log." : "A new attempt has started. Search again.");
       return Infinity;
     }
-    if (reader.unfinished) lines.push({ offset: reader.next, text: reader.unfinished });
-    if (reader.waiting) lines.push({ offset: reader.next, text: reader.waiting, isNotice: true });
-    const matches = lines.filter((line) => isMatch(line, search));
+    if (reader.unfinished) matches.push({ offset: reader.next, text: reader.unfinished });
     const excess = matches.splice(MAX_MATCHES - matchesCount);
     for (const line of matches) view.append(lineElement(line, search, rank));
     matchesCount += matches.length;
     searchedBytes += reader.next - offset;
     if (excess.length) reader.next = excess[0].offset;
-    else if (reader.isAtEnd || reader.waiting) reader = newReader(++rank);
+    else if (reader.isAtEnd) reader = newReader(++rank);
 
     const found = format.counted(view.querySelectorAll(".line:not(.gap)").length, "matching line") + startText;
     if (rank >= ranksCount) {

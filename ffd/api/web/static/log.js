@@ -1,7 +1,7 @@
 // Show a replica's log. The URL chooses one of five modes:
 //
 //   (nothing)     follow the end
-//   offset=N      show one page from byte N
+//   offset=N      show one page from byte N; with at=M, scroll to the match at byte M
 //   before=N      show one page up to byte N
 //   search=TEXT   list the matching lines of the whole log (from `offset` on), and go on as it grows
 //   search=TEXT&rank=all   list the matching lines of all ranks (see log-search.js)
@@ -12,8 +12,8 @@ import { get, poll, url } from "./api.js";
 import { downloadButton, saveBlob } from "./artifacts.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
-import { gapNotice, LogReader } from "./log-reader.js";
-import { gangSearch, isMatch, lineElement, MAX_MATCHES, MAX_SEARCHED_BYTES, SEARCH_BYTES } from "./log-search.js";
+import { bytesOf, LogReader } from "./log-reader.js";
+import { gangSearch, lineElement, MAX_MATCHES, MAX_SEARCHED_BYTES, SEARCH_BYTES } from "./log-search.js";
 import { go, hrefWith, numberParam, param } from "./router.js";
 import { link, menu } from "./widgets.js";
 
@@ -40,7 +40,7 @@ function gangPanel(signal, subject, item) {
   /** All ranks are read in this attempt, even if a newer one starts. @type {number | undefined} */
   let attempt;
   /** @param {number} rank */
-  const newReader = (rank) => new LogReader(url`workflows/${subject.run.id}/logs`, { task: subject.task.name, item, attempt, rank }, 0);
+  const newReader = (rank) => new LogReader(url`workflows/${subject.run.id}/logs`, { task: subject.task.name, item, attempt, rank }, 0, { search: param("search") });
   const element = h("div", {}, h("div", { class: "filters" }, menus, searchForm(subject)));
   return {
     element,
@@ -58,26 +58,26 @@ function rankPanel(signal, subject, item) {
   const [search, offset, attempt] = [param("search"), numberParam("offset"), numberParam("attempt")];
   const before = search || offset !== undefined ? undefined : numberParam("before");
   const isFollowing = !search && offset === undefined && before === undefined;
+  const matchAt = search || offset === undefined ? undefined : numberParam("at");
+  let hasShownMatch = matchAt === undefined;
   let spanBytes = isFollowing ? TAIL_BYTES : PAGE_BYTES; // how far back from its end the page starts
   const blamed = subject.task.fanout || subject.task.cause?.task && subject.task.cause.task !== subject.task.name ? -1 : subject.task.cause?.tail_rank ?? subject.task.cause?.rank;
   const rank = numberParam("rank") ?? (attempt ? 0 : Math.max(0, blamed ?? 0));
   const [lines, lastLine] = [h("div"), h("div")];
   const view = h("div", { class: "log", tabindex: 0, role: "region", "aria-label": "Log" }, lines, lastLine);
   const [menus, footer] = [h("div", { class: "contents" }), h("div", { class: "buttons pager" })];
+  const notice = h("div");
   const newReader = () => new LogReader(url`workflows/${subject.run.id}/logs`,
-    { task: subject.task.name, item, attempt, rank }, offset ?? (search ? 0 : before === undefined ? -spanBytes : Math.max(0, before - spanBytes + 1)));
+    { task: subject.task.name, item, attempt, rank }, offset ?? (search ? 0 : before === undefined ? -spanBytes : Math.max(0, before - spanBytes + 1)), { search, matchAt });
   let reader = newReader();
   let lagReads = 0;
   /** Where the next page starts, once this one is full. @type {number | undefined} */
   let later;
 
-  /** @param {Line} line */
-  const isShown = (line) => !search || isMatch(line, search);
-
   /** @param {Line[]} added */
   function append(added) {
     const isAtBottom = view.scrollHeight - view.scrollTop - view.clientHeight < 40;
-    const shown = added.filter((line) => isShown(line) && line.offset < (before ?? Infinity));
+    const shown = added.filter((line) => line.offset < (before ?? Infinity));
     const fullBytes = lines.childElementCount + shown.length < MIN_PAGE_LINES ? MAX_PAGE_BYTES : PAGE_BYTES / 2;
     const hasSearchedEnough = !reader.isAtEnd && reader.next > (offset ?? 0) + MAX_SEARCHED_BYTES;
     if (search) later = shown.splice(Math.max(0, MAX_MATCHES - lines.childElementCount))[0]?.offset ?? (hasSearchedEnough ? reader.next : undefined);
@@ -86,13 +86,27 @@ function rankPanel(signal, subject, item) {
     for (const line of isFollowing ? shown.slice(-MAX_FOLLOWED_LINES) : shown) lines.append(lineElement(line, search));
     while (isFollowing && lines.childElementCount > MAX_FOLLOWED_LINES) lines.firstElementChild?.remove();
     const unfinished = { offset: reader.next, text: reader.unfinished };
-    patch(lastLine, reader.unfinished && later === undefined && isShown(unfinished) && lineElement(unfinished, search));
+    patch(lastLine, reader.unfinished && later === undefined && lineElement(unfinished, search));
     if (isFollowing && isAtBottom) view.scrollTop = view.scrollHeight;
+    const match = !hasShownMatch && view.querySelector(`.line[data-offset="${matchAt}"]`);
+    if (match) (match.querySelector("mark") ?? match).scrollIntoView({ block: "center" });
+    hasShownMatch ||= Boolean(match);
   }
 
   const isLive = () => !format.hasEnded((subject.item ?? subject.task).state);
 
+  /** Say that the shown attempt is over although the item went on, or return "". */
+  function outdatedText() {
+    const shown = subject.item?.attempts?.find((each) => each.attempt === reader.attempt);
+    const latest = subject.item?.attempt ?? 0;
+    if (latest > reader.attempt) return `This is the log of attempt ${reader.attempt}. The latest attempt is ${latest}.`;
+    return shown?.ended_at_ms && isLive() ? `Attempt ${reader.attempt} has ended, and the next has not started.` : "";
+  }
+
   function drawFooter() {
+    const outdated = reader.attempt ? outdatedText() : "";
+    patch(notice, outdated && h("p", { class: "notice" }, outdated, " ",
+      attempt !== undefined && link(hrefWith({ attempt: "", offset: "", before: "" }), "Follow the latest attempt")));
     const count = view.querySelectorAll(".line:not(.gap)").length;
     const start = isFollowing ? Number(lines.firstElementChild?.getAttribute("data-offset") ?? reader.start ?? 0) : (reader.start ?? 0);
     const isGang = replicasCount(subject, reader.attempt) > 1;
@@ -102,15 +116,14 @@ function rankPanel(signal, subject, item) {
     const download = () => downloadLog(subject, { item, attempt: reader.attempt, rank });
     const status = !reader.attempt ? "No attempt has started, so there is no log."
       : !count && subject.item && rank >= replicasCount(subject, reader.attempt) ? `Attempt ${reader.attempt} has no rank ${rank}.`
-      : reader.waiting ? reader.waiting
-      : search ? matches : !count ? "The log is empty." : isFollowing && isLive() ? "Following" : `From ${format.size(start)} on`;
+      : search ? matches : !view.querySelector(".line") ? "The log is empty." : isFollowing && isLive() && !outdated ? "Following" : `From ${format.size(start)} on`;
     patch(footer, h("span", { class: "muted grow", role: "status" }, status),
       search && isGang && link(hrefWith({ rank: "all", offset: "" }), "Search all ranks", "button"),
       !search && count > 0 && downloadButton(download),
       (search ? Boolean(offset) : start > 0) && link(hrefWith({ offset: 0, before: "" }), "Start", "button"),
       !search && start > 0 && link(hrefWith({ offset: "", before: start }), "Earlier", "button"),
       later !== undefined && link(hrefWith({ offset: later, before: "" }), "Later", "button"),
-      !isFollowing && link(hrefWith({ offset: "", before: "", search: "", mark: "" }), "End", "button"));
+      !isFollowing && link(hrefWith({ offset: "", before: "", search: "", mark: "", at: "" }), "End", "button"));
   }
 
   const { errors, refresh } = poll(signal, async () => {
@@ -132,7 +145,7 @@ function rankPanel(signal, subject, item) {
 
   let seen = "";
   return {
-    element: h("div", {}, h("div", { class: "filters" }, menus, searchForm(subject)), errors, view, footer),
+    element: h("div", {}, h("div", { class: "filters" }, menus, searchForm(subject)), errors, notice, view, footer),
     draw() {
       patch(menus, logMenus(subject, attempt, rank));
       if (reader.attempt) drawFooter();
@@ -167,18 +180,24 @@ function logMenus(subject, attempt, rank) {
   ];
 }
 
-/** Save a replica's log as a file. @param {import("./task.js").Subject} subject @param {{item: number, attempt: number, rank: number}} replica */
+/** Save a replica's log as a file, with a line of its own for each gap. @param {import("./task.js").Subject} subject @param {{item: number, attempt: number, rank: number}} replica */
 async function downloadLog({ run, task }, replica) {
-  /** @type {(offset: number) => Promise<Api.LogPiece>} */
-  const read = (offset) => get(url`workflows/${run.id}/logs`, { task: task.name, ...replica, offset, limit_bytes: SEARCH_BYTES });
+  /** @type {(offset: number) => Promise<Api.LogBytes>} */
+  const read = (offset) => get(url`workflows/${run.id}/logs/bytes`, { task: task.name, ...replica, offset });
   const end = (await read(-1)).next_offset;
-  if (end > MAX_DOWNLOAD_BYTES) throw new Error(`the log is larger than ${format.size(MAX_DOWNLOAD_BYTES)}; use ffd logs`);
   const parts = [];
+  let size = 0;
+  let isMidLine = false;
   for (let offset = 0; offset < end;) {
-    const piece = await read(offset);
-    if (piece.next_offset <= offset) throw new Error(piece.dropped_detail || "a part of the log cannot be read; use ffd logs");
-    parts.push(gapNotice(piece) && `${gapNotice(piece)}\n`, piece.text);
-    offset = piece.next_offset;
+    const part = await read(offset);
+    if (part.next_offset <= offset) throw new Error(part.notice || "a part of the log cannot be read; use ffd logs");
+    if (part.notice) parts.push(`${isMidLine ? "\n" : ""}${part.notice}\n`);
+    const data = atob(part.data);
+    parts.push(bytesOf(data));
+    size += data.length;
+    if (size > MAX_DOWNLOAD_BYTES) throw new Error(`the log is larger than ${format.size(MAX_DOWNLOAD_BYTES)}; use ffd logs`);
+    isMidLine = data !== "" && !data.endsWith("\n");
+    offset = part.next_offset;
   }
   const name = [run.handle, task.name, task.fanout && replica.item, `attempt${replica.attempt}`, `rank${replica.rank}`];
   saveBlob(new Blob(parts, { type: "application/octet-stream" }), `${name.filter((part) => part !== false && part !== undefined).join("-")}.log`);
@@ -193,7 +212,7 @@ function searchForm(subject) {
     event.preventDefault();
     const isGang = replicasCount(subject, numberParam("attempt") ?? subject.item?.attempt) > 1;
     const rank = numberParam("rank") ?? (input.value && isGang && "all");
-    go({ search: input.value, rank, offset: "", before: "", mark: "" });
+    go({ search: input.value, rank, offset: "", before: "", mark: "", at: "" });
   };
   return h("form", { class: "contents", role: "search", onsubmit }, h("label", { class: "field grow" }, "Search", input), h("button", {}, "Find"));
 }

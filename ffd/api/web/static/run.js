@@ -161,7 +161,7 @@ function explanation({ run, tasks }, why, taskName) {
   const culprit = tasks.find((each) => each.name === (cause?.task || task || taskName));
   const target = culprit && href(["runs", run.id, "tasks", culprit.name], {
     item: culprit.fanout && [cause?.item ?? -1, item].find((each) => each >= 0),
-    attempt: cause?.attempt,
+    attempt: !format.hasEnded(culprit.state) && cause?.attempt, // Otherwise, the log moves on with a retry.
     rank: cause?.tail_rank ?? ((cause?.rank ?? 0) > 0 && cause?.rank),
   });
   const advice = actions.filter((action) => !(target && action.includes("ffd logs "))); // A link replaces that command.
