@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import anyio
 
-from bench.daemon import Daemon, daemon, document, until_idle
+from bench.daemon import Daemon, daemon, document
 from bench.table import show, verdict
 
 ROUNDS_COUNT = 3
@@ -81,7 +81,8 @@ async def finished_runs(server: Daemon, name: str, tasks: dict[str, Any], count:
     async with server.client() as client:
         for _ in range(count):
             await client.submit(document(name, tasks, **fields))
-        await until_idle(client, "0.0")
+        while (await client.status()).workflow_count:
+            await anyio.sleep(0.1)
     return name
 
 
@@ -192,7 +193,7 @@ async def run(divisor: int) -> None:
         show([_row(each, verdict(each.cpu_s, 0.1, less=True)) for each in await one_item(server, 50_000 // divisor)])
         for is_fanout in (True, False):
             _show_ratios(await many_logs(server, 4_000 // divisor, 200 // divisor, is_fanout=is_fanout), 1.3)
-        others = [*await project_search(server, 500 // divisor), *await last_events(server, 10_000 // divisor)]
+        others = [*await project_search(server, 200 // divisor), *await last_events(server, 10_000 // divisor)]
         show([_row(each) for each in others])
     async with daemon() as server:
         _show_ratios(await long_log(server, 200_000 * LINE_BYTES // divisor), 1.5)

@@ -243,3 +243,29 @@ async def test_a_full_disk_with_an_archive_is_freed(site: Site, ttl: str) -> Non
                 assert len((await site.ffd("logs", "w.1")).stdout) > 2_600_000
     finally:
         await anyio.run_process(["umount", "--lazy", str(site.state)], stderr=subprocess.DEVNULL)
+
+
+@pytest.mark.anyio
+async def test_every_reader_is_told_of_a_truncated_middle(site: Site, capsys) -> None:
+    async with site.daemon() as running:
+        await site.run({"t": {"run": r"printf 'one\nloss=NaXXXXN done\n'"}})
+        (log,) = site.state.glob("runs/1/**/*.log")
+        log.with_suffix(".dropped").write_text("11 15")
+        text, notice = "one\nloss=Na\nN done\n", "4 bytes dropped from the log of "
+        for options, expected in (((), text), (("--tail", "3"), text), (("--grep", "NaN"), "")):
+            result = await site.ffd("logs", "w.1", *options)
+            assert result.stdout == expected and result.stderr.count(notice) == 1
+        run = await anyio.to_thread.run_sync(lambda: ffd.connect(running.address).run("w.1"))
+        for read, expected in ((run.logs, text), (lambda: list(run.follow()), text.splitlines())):
+            assert await anyio.to_thread.run_sync(read) == expected
+            assert capsys.readouterr().err.count(notice) == 1
+
+
+@pytest.mark.anyio
+async def test_the_sdk_reads_a_run_whose_task_names_would_not_fit_in_a_cursor(site: Site) -> None:
+    site.base += 'runtime = "virtual"\n'
+    names = [f"{'t' * 50}{number}" for number in range(150)]
+    async with site.daemon() as running:
+        await site.run({name: {"run": "true", "env": {"VIRTUAL_LOG": "hi"}} for name in names})
+        lines = await anyio.to_thread.run_sync(lambda: list(ffd.connect(running.address).run("w.1").follow()))
+    assert sorted(lines) == sorted(f"{name}[0]#1:0 | hi" for name in names)

@@ -530,6 +530,7 @@ CHECKS: tuple[Check, ...] = (
     store_search.a_part_of_the_handle_is_filtered_exactly_or_ignored,
     store_search.audit_and_archive_records_read_as_written,
     store_search.cluster_events_are_found_by_kind,
+    store_search.a_workflows_events_are_searched_and_read_backwards,
     retention_follows_the_policy,
     archiving_removes_only_unchanged_workflows,
     bulk_reads_equal_single_reads,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from itertools import product
 
 import msgspec
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from ffd.testing.conformance.store_setup import (
     ended,
     inventory,
     leading,
+    progress,
     reopened,
 )
 
@@ -195,3 +197,21 @@ async def cluster_events_are_found_by_kind(opener: Opener) -> None:
         if supports(store, SupportsClusterEvents):
             assert await store.find_cluster_events((0, 1 << 62), "NodeFailed", 1) == [first]
             assert await store.find_cluster_events((first.number, first.index), "NodeFailed", 9) == others
+
+
+async def a_workflows_events_are_searched_and_read_backwards(opener: Opener) -> None:
+    async with leading(opener) as (store, lease):
+        await commit(store, lease, added("a"), accepted(1), accepted(2), progress(1, "first", (0,)))
+        await commit(
+            store, lease, progress(1, "second", (0, 1)), progress(2, "first", (0,)), progress(1, "third", (0,))
+        )
+        entries = await store.read_story((0, 0), workflow=1)
+        for position in product(range(4), range(12)):
+            earlier = [entry for entry in reversed(entries) if (entry.number, entry.index) < position]
+            for limit in (1, 9):
+                assert await optional.read_story_backwards(store, position, 1, limit) == earlier[:limit]
+            if supports(store, optional.SupportsEventSearch):
+                later = await store.read_story(position, workflow=1)
+                wanted = [entry for entry in later if ev.subject_of(entry.events[0]).task in ("first", "third")]
+                for limit in (1, 9):
+                    assert await store.search_story(position, 1, limit, [b"first", b"third"]) == wanted[:limit]

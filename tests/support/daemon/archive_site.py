@@ -86,6 +86,8 @@ async def answers(engine, workflow):
         "items": [await engine.items(workflow, each.name, history=True) for each in tasks],
         "spec": await engine.spec(workflow),
         "events": events,
+        "last": [(await engine.past_events(workflow, "last", count)).events for count in (1, 4, 99)],
+        "logs": [(await engine.item_logs(workflow, each.name, -1)).attempts for each in tasks],
         "resumed": [await engine.past_events(workflow, event.id, 1) for event in events.events],
         "watched": [event async for each in engine.watch(workflow, "0.0") for event in each.events],
     }
