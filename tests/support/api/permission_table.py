@@ -68,7 +68,7 @@ CASES = {
     "watch": Case(FILTER, {"ref": "", "token": "0.0", "until_now": True}),
     "live": Case(FILTER, {"ref": "", "list": "workflows"}),
     "story": Case(WORKFLOW),
-    "read_log": Case(WORKFLOW),
+    "read_log": Case(WORKFLOW, fields={"text": "a"}),
     "follow_log": Case(WORKFLOW),
     "series": Case(WORKFLOW),
     "diff": Case(WORKFLOW),
