@@ -41,7 +41,7 @@ class LossWatch:
 
             text = lost_directory_warning(min(saved)[0], self._directory)
             with suppress(FfdError, OSError):
-                DaemonLink(SILENCE_S)._warn_of_lost_progress(text, is_directory_lost=True)
+                DaemonLink(SILENCE_S).warn_of_lost_progress(text, is_directory_lost=True)
 
 
 def is_pod_directory(path: str) -> bool:

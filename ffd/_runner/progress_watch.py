@@ -79,7 +79,7 @@ class ProgressWatch:
             self._is_done = True
             text = lost_directory_warning(saved[0], self._checkpoints)
             notice(text)
-            self._setup.daemon._warn_of_lost_progress(text, is_directory_lost=True)
+            self._setup.daemon.warn_of_lost_progress(text, is_directory_lost=True)
             return
         link = self._setup.checkpoint
         if link and not link.is_intact():
@@ -101,7 +101,7 @@ class ProgressWatch:
             verb = "may not get" if link and not link.is_intact() and not has_ended else "does not get"
             text = f"the program wrote {name}, which the next attempt {verb}; {hint}"
             notice(text)
-            self._setup.daemon._warn_of_lost_progress(text[:WARNING_CHARS])
+            self._setup.daemon.warn_of_lost_progress(text[:WARNING_CHARS])
 
     def _private_files(self) -> dict[str, int]:
         return modification_times(self._setup.directory) if self._is_private else {}

@@ -501,7 +501,7 @@ class Access(RequestContext, frozen=True):
             raise Refusal(
                 "reading the full event log requires access to all projects", code="forbidden", field="ref", hint=hint
             )
-        read = self.engine.past_events if version else self.engine.story
+        read = self.engine.past_events if version else self.engine.raw_past_events
         return await read(await self.locate(ref, project) if ref else 0, token, size)
 
     async def queue(self, project: str = "") -> list[QueuePage]:

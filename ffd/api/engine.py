@@ -447,7 +447,7 @@ class Engine(Protocol):
     async def preview_retry(
         self,
         workflow: int,
-        mended: Spec | None,
+        updated_spec: Spec | None,
         given: Mapping[str, Any],
         task: str = "",
         keep_checkpoints: bool = False,
@@ -467,7 +467,7 @@ class Engine(Protocol):
 
         Args:
             workflow: The workflow's ID.
-            mended: The compiled form of the edited file, or None to keep the original definition.
+            updated_spec: The compiled form of the edited file, or None to keep the original definition.
             task, item, keep_checkpoints, code, file_digests, by, groups, is_admin, continue_tasks: As in `Retry`.
             given: The parameter values that the user supplied with the edited file.
             submitter_env: The caller's variables, or None if the caller may not learn the names of the run's variables.
@@ -562,7 +562,7 @@ class Engine(Protocol):
         """Stream events like `watch`, but in the public format defined in `views.public_events`."""
         ...
 
-    async def story(
+    async def raw_past_events(
         self, workflow: int, token: str = "", limit: int = 1000, only: Callable[[str, AttemptId], bool] | None = None
     ) -> WatchPage:
         """Read up to about `limit` events from the event log, starting after the position `token`.
@@ -574,7 +574,7 @@ class Engine(Protocol):
         ...
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
-        """Read past events like `story`, but return them in the stable public format."""
+        """Read past events like `raw_past_events`, but return them in the stable public format."""
         ...
 
     async def status(self) -> DaemonPage: ...

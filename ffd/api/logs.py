@@ -336,7 +336,9 @@ class _Follower:
     async def _read_event_log(self, group: TaskGroup) -> str:
         token = FROM_THE_BEGINNING
         while True:
-            page = await self._engine.story(self._query.workflow, token, self._limits.page_count, self._query.wants)
+            page = await self._engine.raw_past_events(
+                self._query.workflow, token, self._limits.page_count, self._query.wants
+            )
             token = page.token
             if not page.events:
                 return token

@@ -228,7 +228,7 @@ class _Compiler:
         final_tasks = self._read_tasks(raw_finals, final_path, reader)
 
         # Check the tasks as a whole.
-        reader.texts._check_expression_count()
+        reader.texts.check_expression_count()
         reader.check_failures(raw.tasks, ("tasks",))  # warns where `allow_failure` seems to be missing
         reader.check_failures(raw_finals, final_path)
         if reader.edges_count > self.limits.edges_count:

@@ -84,7 +84,7 @@ class TextReader:
         self._report_too_many(path)
         return False
 
-    def _check_expression_count(self) -> None:
+    def check_expression_count(self) -> None:
         """Report too many expressions that `_may_add_sites` missed: `when`, `foreach`, or several in one string."""
         if len(self.sites) > self.limits.expressions_count and not len(self.faults):
             self._report_too_many(self.sites[self.limits.expressions_count].path)

@@ -282,7 +282,7 @@ class Launch(Effect, frozen=True, gc=False):
     inheritance: Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
     checks_waits: bool = False  # a bare `wait` in `script` fails with its jobs; false in runs from before 0.12.0
 
-    def _expanded_checkpoint_path(self, run_dir: str) -> str:
+    def expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""
         if not self.checkpoint_in_run_dir:
             return self.checkpoint_path
@@ -310,7 +310,7 @@ class Launch(Effect, frozen=True, gc=False):
         """Whether the replicas get the rendezvous variables, such as MASTER_ADDR. A gang can have a single replica."""
         return self.gang is not None or len(self.places) > 1 or self.launcher != "none"
 
-    def _shell_setting(self, name: str, default: Any = "") -> Any:
+    def shell_setting(self, name: str, default: Any = "") -> Any:
         """Return a setting of `Staging.shell`, or `default` if the attempt is no shell or has no such setting."""
         return (self.staging.shell or {}).get(name, default) if self.staging else default
 

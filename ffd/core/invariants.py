@@ -167,12 +167,12 @@ def _check_waiters(state: State) -> Iterator[str]:
     """Check that a workflow which waits for another run holds nothing, and knows whether that run is unfinished."""
     expected = []
     for live in state.workflows.values():
-        awaited = live.row._awaited
+        awaited = live.row.awaited
         if awaited is None:
             continue
         if any(task.items or task.row.state == "unapproved" for task in live.tasks.values()):
             yield f"S21 {live.handle} has started a task although {awaited.handle} has not succeeded"
-        for run in live.row._after_runs:
+        for run in live.row.after_runs:
             expected.append((run.workflow, live.row.id))
             if not live.row.verdict and (run.state == "running") != (run.workflow in state.workflows):
                 yield f"L2 {live.handle} wrongly takes the state of {run.handle} to be {run.state}"
@@ -265,7 +265,7 @@ def _check_waiting_task(
     if live.is_aborted(name):
         if deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]:
             yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but its waiting task {label} was not ended"
-    elif name in deferred.evaluations or name in deferred.lists or live.row._awaited is not None:
+    elif name in deferred.evaluations or name in deferred.lists or live.row.awaited is not None:
         pass
     elif not live.is_finally(name) or live.row.finalizing:
         ended = [need for need in live.dag.tasks[name].needs if live.tasks[need.task].row.state in TERMINAL]

@@ -176,22 +176,22 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             msgspec.structs.force_setattr(self, "reason", reason)
 
     @property
-    def _log_rank(self) -> int:
+    def log_rank(self) -> int:
         """The replica whose log explains the failure, or -1."""
         return self.rank if self.tail_rank is None else self.tail_rank
 
     @property
-    def _awaited_node(self) -> str:
+    def awaited_node(self) -> str:
         """The node that a hung gang waited for, or ""."""
         return self.hang.node if self.hang is not None else ""
 
     @property
-    def _failed_node(self) -> str:
+    def failed_node(self) -> str:
         """The node to blame, or "" if a hang's verdict names a replica, because `node` may only have waited for it."""
         return "" if self.hang is not None and self.hang.replica >= 0 else self.node
 
     @property
-    def _is_restart(self) -> bool:
+    def is_restart(self) -> bool:
         return self.reason in reasons.RESTARTS
 
 
@@ -457,10 +457,10 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     output_ranks: dict[str, tuple[int, int]] | None = None
 
     @property
-    def _is_multi_node(self) -> bool:
+    def is_multi_node(self) -> bool:
         return any(place.node != self.places[0].node for place in self.places)
 
-    def _worked_until_ms(self, now_ms: int) -> int:
+    def worked_until_ms(self, now_ms: int) -> int:
         """Return when the program of an ended attempt hung or exited."""
         return self.hung_at_ms or self.exited_at_ms or now_ms
 
@@ -529,7 +529,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     awaited: tuple[tuple[str, int], ...] = ()  # the (node, replica) that its latest hangs waited for, oldest first
     exited_at_ms: int = 0  # when the last finished attempt ended, if the leader learned of that late
 
-    def _attention_of(self, kind: str) -> Attention | None:
+    def attention_of(self, kind: str) -> Attention | None:
         return next((each for each in self.attention if each.kind == kind), None)
 
 
@@ -697,15 +697,15 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
         return f"{self.name}.{self.number}"
 
     @property
-    def _after_runs(self) -> tuple[AwaitedRun, ...]:
+    def after_runs(self) -> tuple[AwaitedRun, ...]:
         return () if self.after is None else (*self.also_after, self.after)
 
     @property
-    def _awaited(self) -> AwaitedRun | None:
+    def awaited(self) -> AwaitedRun | None:
         """A run in `after` that has yet to succeed, preferably one that needs a retry. None if the wait is over."""
         if self.after is None:
             return None
-        pending = [run for run in self._after_runs if run.is_pending]
+        pending = [run for run in self.after_runs if run.is_pending]
         return min(pending, key=lambda run: run.state == "running", default=None)  # Running runs sort last.
 
 

@@ -230,7 +230,7 @@ class Timeouts(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     step_ms: int = 0  # since the last new step, once the attempt has reported one
 
     @property
-    def _hang_ms(self) -> int:
+    def hang_ms(self) -> int:
         """The shorter of the idle and step timeouts, within which the task's reports must arrive, or 0."""
         return min(self.idle_ms, self.step_ms) or self.idle_ms or self.step_ms
 
@@ -256,7 +256,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_per_item: bool = False  # the runtime chooses the directories despite `path` (`compiler.checkpoints.per_item`)
     resume_after_timeout: bool = False  # the implied retry also covers `timeout.run`
 
-    def _launch_path(self, evaluated_path: str) -> str:
+    def launch_path(self, evaluated_path: str) -> str:
         """Return the path that the runtime gets, given the value of `path` for an item."""
         return "" if self.is_per_item else evaluated_path
 
@@ -282,12 +282,12 @@ class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     rerun_on_change: bool | None = None  # None if the workflow file does not set it
 
     @property
-    def _follows_inputs(self) -> bool:
+    def follows_inputs(self) -> bool:
         """Whether a changed input outside the key causes a miss. A custom key lists all the inputs that count."""
         return not self.key if self.rerun_on_change is None else self.rerun_on_change
 
     @property
-    def _replaces_snapshot(self) -> bool:
+    def replaces_snapshot(self) -> bool:
         """Whether the task has declared what its result depends on, so that the rest of the snapshot does not count."""
         return bool(self.key or self.files or self.version)
 
@@ -419,7 +419,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_scratch_private: Annotated[bool, Affects.EXECUTION] = False
 
     @property
-    def _lists_checkpoints(self) -> bool:
+    def lists_checkpoints(self) -> bool:
         return self.checkpoint is not None and bool(self.checkpoint.each)
 
     @property
@@ -453,7 +453,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """Whether the task's own definition needs the task wrapper. See `core.workflow.files.staging`."""
         if self.retry.window_ms and not self.retry.is_unwatched:  # The wrapper watches the checkpoint directory.
             return True
-        if self.follows_checkpoints or self._lists_checkpoints:
+        if self.follows_checkpoints or self.lists_checkpoints:
             return True
         if self.role_programs and any(
             role.is_service or python_lock(self.role_programs[role.name].env) for role in self.gang.roles
@@ -562,7 +562,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
-    rules: int = 1  # version of the semantics (see `_keeps_values` and `Dag.is_failure_allowed`)
+    rules: int = 1  # version of the semantics (see `keeps_values` and `Dag.is_failure_allowed`)
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
     code: Code | None = None
     results: dict[str, Result] = {}  # the top-level `outputs` of a sub-workflow
@@ -576,7 +576,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     run_inputs: dict[str, RunInput] = {}  # by reference; see `core.workflow.files.run_inputs`
 
     @property
-    def _keeps_values(self) -> bool:
+    def keeps_values(self) -> bool:
         """Whether values arrive unchanged, and a lost result fails its task. Runs from before 0.12.0 do neither."""
         return self.rules >= 3
 

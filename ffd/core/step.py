@@ -205,14 +205,14 @@ def step(
     now_ms: int,
     *,
     keeps_rows: bool = True,
-    _has_backlog: bool = False,
+    has_backlog: bool = False,
     _may_schedule: bool = True,
     _on_scheduling: Callable[[], None] | None = None,
 ) -> Decision:
     """Process `inputs` at time `now_ms`, update `state`, and return the resulting events, effects and responses.
 
     Callers that store nothing, such as simulations, can pass `keeps_rows=False` to skip tracking and encoding rows.
-    `_has_backlog` means that more inputs are waiting. The scheduler then postpones most searches for work to preempt.
+    `has_backlog` means that more inputs are waiting. The scheduler then postpones most searches for work to preempt.
     If `_may_schedule` is false, no scheduling cycle runs, so pending items stay pending.
     `_on_scheduling` is called before and after the scheduler runs, so that the caller can time it.
 
@@ -220,7 +220,7 @@ def step(
     """
     context = StepContext(state, now_ms)
     state.keeps_rows = keeps_rows
-    state.ready_queue.has_input_backlog = _has_backlog
+    state.ready_queue.has_input_backlog = has_backlog
     _advance_clock(state, now_ms)
 
     _handle_inputs(context, inputs)
@@ -348,7 +348,7 @@ def _schedule(context: StepContext) -> bool:
         if not all_valid:
             queue.is_dirty = True
             return True  # Stop for this step, or the scheduler could repeat its invalid decision forever.
-        work_count += cycle._work_done()
+        work_count += cycle.work_done()
 
     if queue.preemption_checks:  # Some searches for work to preempt were postponed.
         queue.is_dirty = True

@@ -455,7 +455,7 @@ def _common_plugin_args(settings: Settings) -> dict[str, Any]:
         "state_dir": Path(daemon.state_dir or default_state_dir()).absolute(),
         "logs_dir": Path(daemon.logs_dir).absolute() if daemon.logs_dir else None,
         "secrets_dir": Path(settings.local.secrets_dir).absolute() if settings.local.secrets_dir else None,
-        "hide_unrequested_gpus": settings.local.hide_unrequested_gpus or settings._is_shared(),
+        "hide_unrequested_gpus": settings.local.hide_unrequested_gpus or settings.is_shared(),
         "accept_loss": daemon.accept_loss,
         "pretend": daemon.pretend,
         "limits": settings.limits,
@@ -487,7 +487,7 @@ def _capabilities(settings: Settings) -> Capabilities:
     capabilities = optional.capabilities_of(registry.find("runtime", name), own_settings)
     if images := _images(settings):
         capabilities = msgspec.structs.replace(capabilities, runs_images=True, identify_image=images.identity)
-    inherits_terminal = capabilities.inherits_env and not settings._is_shared()
+    inherits_terminal = capabilities.inherits_env and not settings.is_shared()
     return msgspec.structs.replace(capabilities, inherits_terminal=inherits_terminal)
 
 
@@ -600,20 +600,20 @@ def _api(
         stop=stop,
         limits=settings.limits,
         tls=Tls(daemon.tls_cert, daemon.tls_key) if daemon.tls_cert or daemon.tls_key else None,
-        remote_auth=settings._is_shared(),
+        remote_auth=settings.is_shared(),
         issuers=issuers,
         allowed_hosts=daemon.allowed_hosts,
         trusted_proxies=daemon.trusted_proxies,
         exec_own_tasks=daemon.exec_own_tasks,
         web=daemon.web,
-        public_url=daemon._web_url(),
+        public_url=daemon.web_url(),
         capabilities=capabilities,
     )
 
 
 def _auth(settings: Settings) -> Auth:
     """Create an authenticator that accepts the Unix socket's owner, `daemon.tokens_file` and `oidc.issuers`."""
-    auth: Auth = registry.make("auth", "local", {"is_shared": settings._is_shared()})
+    auth: Auth = registry.make("auth", "local", {"is_shared": settings.is_shared()})
     if settings.daemon.tokens_file:
         auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": auth})
     if "oidc" in settings.plugins and settings.plugins["oidc"].issuers:

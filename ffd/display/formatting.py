@@ -187,7 +187,7 @@ def log_ref(subject: refs.Target, cause: Cause, task: TaskPage | None = None) ->
         item = cause.item
     attempt = cause.attempt if cause.attempt > 1 else 0
     is_gang = cause.rank > 0 or cause.tail_rank is not None or (task is not None and task.replicas > 1)
-    rank = cause._log_rank if is_gang else -1
+    rank = cause.log_rank if is_gang else -1
     return quoted(refs.format_ref(subject.workflow, name, item, attempt, rank))
 
 

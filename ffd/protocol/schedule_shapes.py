@@ -38,7 +38,7 @@ class Timetable(msgspec.Struct, frozen=True):
             msgspec.structs.force_setattr(self, "overlap", "allow" if self.on else "skip")
 
     @property
-    def _text(self) -> str:
+    def text(self) -> str:
         """The cron expression, or a text such as `on lm`."""
         return f"on {self.on}" if self.on else self.cron
 

@@ -78,7 +78,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     command: str = ""
     secrets: dict[str, str] = {}
 
-    def _for_schedule(self, name: str) -> Submission:
+    def for_schedule(self, name: str) -> Submission:
         """Add a schedule's label. A dry run then accepts inputs that name runs which do not exist yet."""
         return msgspec.structs.replace(self, labels={**self.labels, SCHEDULE_LABEL: name})
 

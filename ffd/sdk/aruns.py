@@ -225,7 +225,7 @@ class Run:
             "labels": dict(labels or {}),
             "after": after,
         }
-        return Run(await join(self._calls._repeat(params, source, os.fspath(code), options)))
+        return Run(await join(self._calls.repeat(params, source, os.fspath(code), options)))
 
     async def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
         """Return the last `last_bytes` bytes of each replica's log. See `ffd.Run.logs` for the format."""

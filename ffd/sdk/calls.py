@@ -28,7 +28,7 @@ from ffd._portable.contexts import check_token, resolve
 from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
 from ffd.sdk.blob_store.client import BlobClient
-from ffd.sdk.http.http1 import Answer, BadAnswer, Event, Http
+from ffd.sdk.http.http1 import BadResponse, Event, Http, Response
 from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited, delay_after
 from ffd.sdk.retry import delays_s, within
@@ -55,7 +55,7 @@ class Calls:
     def __init__(self, address: str, token: str, project: str) -> None:
         self.address = address
         self.project = project
-        self._token = token
+        self.token = token
         self._tokens = TokenSource(address, token)
         self._target = Target(address)
         self._http: Http | None = None
@@ -66,7 +66,7 @@ class Calls:
 
     def variables(self) -> dict[str, Any]:
         """Return the request field with this process's environment variables. Only the user's own daemon gets it."""
-        if self._token or not self.address.startswith("unix:"):
+        if self.token or not self.address.startswith("unix:"):
             return {}
         try:
             if os.stat(self.address[len("unix:") :]).st_uid != os.getuid():
@@ -84,7 +84,7 @@ class Calls:
         """
         headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_hex(16)}
         is_own_daemon = os.environ.get("FFD_TASK") and self.address == os.environ.get("FFD_ADDRESS")
-        if is_own_daemon and not self._token:  # so that the daemon knows who is behind this task
+        if is_own_daemon and not self.token:  # so that the daemon knows who is behind this task
             headers["FFD-Task-Token"] = check_token(os.environ.get("FFD_TOKEN", ""))
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         delays, deadline_s = delays_s(), math.inf
@@ -97,7 +97,7 @@ class Calls:
                 response = await within(CALL_S, http.ask(method, _url(path, query), data, headers))
                 self._print_notes(response, [] if notes is None else notes)
                 return self._decode_response(response)
-            except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
+            except (asyncio.TimeoutError, OSError, EOFError, BadResponse) as raised:
                 error = self._handle_connection_error(raised)
             except Unavailable as raised:
                 error = raised
@@ -124,20 +124,20 @@ class Calls:
                 http = await self._open_for((path, query))
                 http.token = token
                 async for event in http.events(_url(path, query), {"Last-Event-ID": last_id} if last_id else {}):
-                    if isinstance(event, Answer):
+                    if isinstance(event, Response):
                         self._decode_response(event)
                         return
                     if event.kind == "end":
                         return
                     if event.kind == "error":
                         raise self._handle_error_response(
-                            Answer(int(json.loads(event.data)["status"]), event.data.encode())
+                            Response(int(json.loads(event.data)["status"]), event.data.encode(), {})
                         )
                     self._reached = True
                     last_id, delays, lost_at_s = event.identity or last_id, delays_s(), 0.0
                     yield event
                 error = self._handle_connection_error(EOFError())
-            except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
+            except (asyncio.TimeoutError, OSError, EOFError, BadResponse) as raised:
                 error = self._handle_connection_error(raised)
             except Unavailable as raised:
                 error = raised
@@ -160,7 +160,7 @@ class Calls:
 
     def blobs(self, project: str) -> BlobClient:
         """Create a client for a project's blobs, with this client's address and token."""
-        return BlobClient(self.address, self._token, project)
+        return BlobClient(self.address, self.token, project)
 
     def cut(self) -> None:
         """Abort all connections. The next request opens a new connection."""
@@ -174,25 +174,25 @@ class Calls:
 
     def _open(self) -> Http:
         if self._http is None or self._owner_pid != os.getpid():
-            self._http, self._owner_pid = Http(self._target.address, self._token), os.getpid()
-            self._http._connect_s = None if self._target.address == self._target.home else _REDIRECT_CONNECT_S
+            self._http, self._owner_pid = Http(self._target.address, self.token), os.getpid()
+            self._http.connect_s = None if self._target.address == self._target.home else _REDIRECT_CONNECT_S
         return self._http
 
-    def _print_notes(self, response: Answer, notes: list[str]) -> None:
-        for note in response._notes:
+    def _print_notes(self, response: Response, notes: list[str]) -> None:
+        for note in response.notes:
             notes.append(note)
             if note not in self._printed_notes:
                 self._printed_notes.add(note)
                 notice(note)
 
-    def _decode_response(self, response: Answer) -> Any:
+    def _decode_response(self, response: Response) -> Any:
         self._reached = True
         if response.status >= 300:
             raise self._handle_error_response(response)
-        return response._json()
+        return response.json()
 
-    def _handle_error_response(self, response: Answer) -> FfdError:
-        problem = parse_problem(response.status, response.body, response._retry_after)
+    def _handle_error_response(self, response: Response) -> FfdError:
+        problem = parse_problem(response.status, response.body, response.retry_after)
         if problem.get("faults"):
             problem.update(detail="\n".join(format_validation_error(error) for error in problem["faults"]), hint="")
         if problem["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):

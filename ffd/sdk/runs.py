@@ -343,7 +343,7 @@ class Run:
             "labels": dict(labels or {}),
             "after": after,
         }
-        return Run(wait(self._calls._repeat(params, source, os.fspath(code), options)))
+        return Run(wait(self._calls.repeat(params, source, os.fspath(code), options)))
 
     def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
         """Return the last `last_bytes` bytes of each replica's log as one string.

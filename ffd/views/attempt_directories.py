@@ -38,7 +38,7 @@ def directories_of(state: State, attempt: AttemptId) -> tuple[Launch, bool]:
         image=spec.image,
         resources=spec.resources,
         keeps_checkpoint=spec.checkpoint is not None,
-        checkpoint_path=spec.checkpoint._launch_path(checkpoint_path) if spec.checkpoint else "",
+        checkpoint_path=spec.checkpoint.launch_path(checkpoint_path) if spec.checkpoint else "",
         checkpoint_in_run_dir=spec.checkpoint is not None and spec.checkpoint.is_in_run_dir,
         run_subdir=run_subdir(live.dag, attempt.task),
         forgotten_count=checkpoint_generation(task, attempt.item),

@@ -75,7 +75,7 @@ def shell_source(live: LiveWorkflow, name: str, item: int) -> ShellSource:
     whole, generation = live.spec_of(name, item), checkpoint_generation(task, item)
     spec, role = lead_task(whole), whole.gang.role_of(whole.gang.lead_rank)
     is_managed = checkpoint_owner(live, name) == "ffd"
-    script = executed_script(spec.script, env) if live.dag.spec._keeps_values else spec.script
+    script = executed_script(spec.script, env) if live.dag.spec.keeps_values else spec.script
     program = {"script": script, "argv": argv, "function": spec.function, "with": with_}
     outputs = [output for output in spec.outputs if not spec.is_artifact(output)]
     from_metrics = metric_outputs(spec) if metrics_fields(env) else []

@@ -87,7 +87,7 @@ def explain(
     live = state.workflows[workflow]
     if item >= 0 and item >= len(live.tasks[task].items) > 0:
         raise Refusal(f"{live.row.handle}/{task} has no item {item}", code="not_found", field="item")
-    awaited = live.row._awaited
+    awaited = live.row.awaited
     if awaited is not None and live.row.state == "running" and not live.row.verdict:
         _refuse_what_if(what_if, live.row.handle, "waiting")
         return explain_wait(live.row, awaited, task)

@@ -78,7 +78,7 @@ def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
 
 def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
     """Describe a workflow from its stored row and a summary of its tasks."""
-    after = row._awaited or row.after
+    after = row.awaited or row.after
     return WorkflowPage(
         id=row.id,
         handle=row.handle,
@@ -108,7 +108,7 @@ def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
         retried_unchanged=row.retried_by not in ("", row.by) and not (row.mended or row.withholds_personal_secrets),
         after=after.handle if after else "",
         after_state=after.state if after else "",
-        after_runs=tuple([run.handle for run in row._after_runs]),
+        after_runs=tuple([run.handle for run in row.after_runs]),
         after_files=row.after.files_text if row.after else "",
         warning="; ".join(filter(None, (summary.warning, doubts_text(row.doubts)))),
         attention=summary.warning,
@@ -264,7 +264,7 @@ def _first_warning(task: LiveTask) -> str:
 
 def _checkpoint_warning(task: LiveTask) -> str:
     """Return a warning if `checkpoint.each` could not find or keep the task's checkpoints, or else ""."""
-    if not task.vertex.spec._lists_checkpoints:
+    if not task.vertex.spec.lists_checkpoints:
         return ""
     checkpoints = task.row.checkpoints
     if not checkpoints and task.row.state == "succeeded":
@@ -359,7 +359,7 @@ def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) 
 
 def waits_for(live: LiveWorkflow, name: str) -> str:
     """Describe the unfinished dependencies of a waiting task, or return "" if there are none."""
-    awaited = live.row._awaited
+    awaited = live.row.awaited
     if awaited is not None:
         return waiting_text(awaited)
     if live.is_finally(name) and not live.row.finalizing:

@@ -120,7 +120,7 @@ class MatrixEngine(ScriptedEngine):
 
         mail = SinkSettings(name="mail", kind="user-notices", url_file="url", domain="example.com")
         mail = msgspec.structs.replace(mail, addresses=dict.fromkeys(USERS, "user@example.com"))
-        return SimpleNamespace(statuses=list, replay=replay, _notice_sinks=lambda user: [NoticeSink(mail, False, 0)])
+        return SimpleNamespace(statuses=list, replay=replay, notice_sinks=lambda user: [NoticeSink(mail, False, 0)])
 
     def project_blobs(self) -> None:
         raise Refusal("there is no blob store", code="unsupported")

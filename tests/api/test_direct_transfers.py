@@ -97,7 +97,7 @@ def round_trip(client, directory, chunks_count=20):
 
 def sign(client, data, size=None):
     digest = sha256(data).hexdigest()
-    return client._post("/api/v1/blob-uploads", {"sizes": {digest: size or len(data)}}, "blobs")[digest]
+    return client.post("/api/v1/blob-uploads", {"sizes": {digest: size or len(data)}}, "blobs")[digest]
 
 
 def put(signed, data, **headers):
@@ -174,9 +174,9 @@ def test_an_upload_url_stores_only_the_signed_content(daemon):
 @pytest.mark.server
 def test_download_urls_stay_inside_the_project(daemon, network):
     digest, other = daemon.client().put(b"private to a"), daemon.client("other", "b")
-    assert refusal(list, other._batches.download([digest], lambda index, get: get())).code == "not_found"
+    assert refusal(list, other.batches.download([digest], lambda index, get: get())).code == "not_found"
     body = {"digests": [f"../../a/_sha256/{digest}"]}
-    assert "is not a digest" in refusal(other._post, "/api/v1/blob-downloads", body, "blobs").message
+    assert "is not a digest" in refusal(other.post, "/api/v1/blob-downloads", body, "blobs").message
 
 
 @pytest.mark.full
@@ -194,7 +194,7 @@ def test_expired_urls_are_signed_again(daemon, network, monkeypatch):
     monkeypatch.setattr(blob_batch_routes, "URL_LIFE_S", expired_s)
     network.on_bucket = expire_first_urls
     client, data = daemon.client(), os.urandom(CHUNK_BYTES)
-    assert list(client._batches.download([client.put(data)], lambda index, get: get())) == [data]
+    assert list(client.batches.download([client.put(data)], lambda index, get: get())) == [data]
     assert seen == {"PUT", "GET"} and network.data_requests == {("PUT", "bucket"): 1, ("GET", "bucket"): 1}
 
 
@@ -336,7 +336,7 @@ def test_a_temporary_blob_frees_its_space_at_once_unless_it_is_being_uploaded(tm
         digest = client.put(data)
         daemon.call(discard_during_upload, daemon)
         for _ in range(2):
-            client._discard(digest, "key")
+            client.discard(digest, "key")
         client.put(bytes(100))
         assert refusal(client.put, b"x").field == "blobs.project_bytes"
 
@@ -439,7 +439,7 @@ def test_batches_are_checked_and_only_a_temporary_blob_can_be_deleted(tmp_path):
             assert 400 <= status < 500
         temporary, ordinary = client.put(sha256(TEMPORARY + b"key").digest() + b"data"), client.put(b"data")
         for blob, key in ((ordinary, "key"), (ordinary, ""), (temporary, "other")):
-            assert refusal(client._discard, blob, key).code == "conflict"
+            assert refusal(client.discard, blob, key).code == "conflict"
         for _ in range(2):
-            client._discard(temporary, "key")
+            client.discard(temporary, "key")
         assert client.has(ordinary) and not client.has(temporary)

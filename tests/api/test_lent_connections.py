@@ -64,7 +64,7 @@ def start_upload(daemon, data):
 
 def test_threads_move_the_data_and_the_connection_stays_usable(daemon, moved):
     client, contents = daemon.client(), [os.urandom(SIZE) for _ in range(2)]
-    with client._keeping_connections():
+    with client.keeping_connections():
         client.has("0" * 64)
         connections = list(client._connections._idle)
         assert [client.get(client.put(data)) for data in contents] == contents
@@ -74,8 +74,8 @@ def test_threads_move_the_data_and_the_connection_stays_usable(daemon, moved):
 
 def test_errors_during_an_upgraded_upload_reach_the_client(daemon, moved, monkeypatch):
     client, usage = daemon.client(), shutil.disk_usage(daemon.state)
-    assert refusal(client._put_as, "0" * 64, os.urandom(SIZE)).field == "digest"
-    assert refusal(daemon.client("reader")._put_as, "0" * 64, os.urandom(SIZE)).code == "forbidden"
+    assert refusal(client.put_as, "0" * 64, os.urandom(SIZE)).field == "digest"
+    assert refusal(daemon.client("reader").put_as, "0" * 64, os.urandom(SIZE)).code == "forbidden"
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=0))
     assert refusal(client.put, os.urandom(SIZE)).code == "storage_full"
     assert sum(moved["_receive"]) == 2 * SIZE

@@ -163,8 +163,8 @@ def test_a_file_that_changes_does_not_damage_an_unchecked_blob(kind, started, tm
     path.write_bytes(data)
     monkeypatch.setattr(transfer, "CHUNK_BYTES", CHUNK_BYTES)
     with serving(tmp_path, started(kind).settings("changed") | {"unchecked_uploads": True}) as daemon:
-        client, post = daemon.client(), daemon.client()._post
-        monkeypatch.setattr(client, "_post", lambda *args: (path.write_bytes(data[::-1]), post(*args))[1])
+        client, post = daemon.client(), daemon.client().post
+        monkeypatch.setattr(client, "post", lambda *args: (path.write_bytes(data[::-1]), post(*args))[1])
         assert "changed while it was being stored" in refusal(transfer.upload, client, path).message
         assert not client.has(sha256(data[:CHUNK_BYTES]).hexdigest())
 

@@ -40,7 +40,7 @@ def launches(spec: Spec) -> list[Launch]:
 )
 def test_every_variable_is_expanded_or_reported(path: str, expanded: str) -> None:
     (launch,) = launches(from_yaml(workflow(path)))
-    assert launch._expanded_checkpoint_path("/run") == expanded
+    assert launch.expanded_checkpoint_path("/run") == expanded
     warnings = compile_source(workflow(path).encode(), filename="w.yaml").warnings
     assert any("`checkpoint.path` expands" in each.message for each in warnings) == ("$" in expanded)
 
@@ -49,7 +49,7 @@ def test_a_workflow_of_an_earlier_release_keeps_its_directory() -> None:
     spec = from_yaml(workflow("out"))
     stored = replace(spec.tasks[0], checkpoint=Checkpoint("$FFD_RUN_DIR/out"))
     (launch,) = launches(replace(spec, tasks=(stored,)))
-    assert launch._expanded_checkpoint_path("/run") == "$FFD_RUN_DIR/out"
+    assert launch.expanded_checkpoint_path("/run") == "$FFD_RUN_DIR/out"
 
 
 def test_a_pod_saves_in_the_run_directory_of_its_sub_workflow() -> None:

@@ -256,7 +256,7 @@ class World:
             for live in list(self.state.workflows.values()):
                 if live.row.state == "suspended":
                     self.send(Resume(workflow=live.row.id), is_last=False)
-                if live.row._awaited is not None and live.row._awaited.state != "running":
+                if live.row.awaited is not None and live.row.awaited.state != "running":
                     self.send(Cancel(workflow=live.row.id), is_last=False)
                 for name, task in live.tasks.items():
                     if task.row.state == "unapproved":
@@ -343,8 +343,8 @@ class Core(RuleBasedStateMachine):
         task = data.draw(st.just("") | st.sampled_from(NAMES))
         continued = data.draw(st.just(()) | st.tuples(st.sampled_from(NAMES)))
         command = msgspec.structs.replace(command, continue_tasks=continued)
-        if (row := self.world.stored_row(workflow))._awaited:
-            *others, last = (self.world.look_up(run.workflow) for run in row._after_runs)
+        if (row := self.world.stored_row(workflow)).awaited:
+            *others, last = (self.world.look_up(run.workflow) for run in row.after_runs)
             command = msgspec.structs.replace(command, awaited=last, also_awaited=tuple(others))
         keep_checkpoints, is_admin = data.draw(st.booleans()), data.draw(st.booleans())
         self.world.send(

@@ -88,7 +88,7 @@ def test_a_log_that_may_have_secrets_is_not_stored() -> None:
 def test_the_symptom_of_a_neighbor_under_torchrun_hides_no_printed_exception(failed: int, depth: int) -> None:
     cause = cause_of([torchrun_exit(rank, traceback(BUG) if rank == failed else "", depth) for rank in range(2)])
     assert cause.rank == 0 and cause.message.endswith(f"; rank {failed} reported {BUG}")
-    assert BUG in cause.tail and cause._log_rank == failed
+    assert BUG in cause.tail and cause.log_rank == failed
 
 
 def test_a_handled_exception_that_every_replica_prints_explains_nothing() -> None:

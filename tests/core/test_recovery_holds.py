@@ -613,7 +613,7 @@ def test_setting_replicas_aside_by_node_equals_allocating_each(resources, count)
     places = list(assign(singly, resources, count))
     for place in places:
         singly.allocate(place, resources)
-    together._allocate_all(places, resources)
+    together.allocate_all(places, resources)
     assert together.snapshot() == singly.snapshot() != NodeCapacity(node, 0).snapshot()
 
 

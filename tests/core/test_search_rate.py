@@ -89,7 +89,7 @@ def test_backlog_slows_even_successful_searches_down_but_does_not_stop_them(monk
     sweep = spec(task("long", resources=gpus(1), foreach=tuple(range(8))))
     cluster.send(quota("owner", 8), submit(sweep, project="lent"))
     cluster.run(1_000)
-    monkeypatch.setattr("ffd.testing.cluster.step", partial(step, _has_backlog=True))
+    monkeypatch.setattr("ffd.testing.cluster.step", partial(step, has_backlog=True))
     cluster.send(submit(sweep, project="owner"))
     cluster.run(BACKLOG_INTERVAL_MS - 1)
     assert 1 <= len(owner_starts(cluster)) <= 2

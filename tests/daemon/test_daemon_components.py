@@ -240,7 +240,7 @@ async def test_retention_deletes_expired_workflows_and_their_logs() -> None:
         await ended(daemon, new.workflow)
         assert await Retention(deps, daemon.engine).sweep() == 0
         assert [page.id for page in await daemon.engine.workflows(ListQuery())] == [new.workflow]
-        for query in (daemon.engine.workflow(old.workflow), daemon.engine.story(old.workflow)):
+        for query in (daemon.engine.workflow(old.workflow), daemon.engine.raw_past_events(old.workflow)):
             with pytest.raises(Refusal) as caught:
                 await query
             assert caught.value.code == "not_found"

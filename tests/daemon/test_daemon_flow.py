@@ -56,7 +56,7 @@ async def test_unknown_workflows_tasks_and_items_are_not_found() -> None:
         accepted = await submit(daemon, lasting("train", "1h"))
         for reading in (
             daemon.engine.workflow(99), daemon.engine.tasks(99), daemon.engine.items(accepted.workflow, "trian"),
-            daemon.engine.why(accepted.workflow, "train", 7), daemon.engine.story(99),
+            daemon.engine.why(accepted.workflow, "train", 7), daemon.engine.raw_past_events(99),
             daemon.engine.items(accepted.workflow, ""), daemon.engine.why(accepted.workflow, "", 7),
         ):  # fmt: skip
             with pytest.raises(Refusal) as caught:

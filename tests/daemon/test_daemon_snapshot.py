@@ -76,7 +76,7 @@ async def admissions(daemon: Daemon, workflows: Sequence[int]) -> list[Admission
     by_position = {}
     for workflow in workflows:
         token = "0.0"
-        while (page := await daemon.engine.story(workflow, token)).events:
+        while (page := await daemon.engine.raw_past_events(workflow, token)).events:
             token = page.token
             for event in page.events:
                 if event.kind == "ItemAdmitted":

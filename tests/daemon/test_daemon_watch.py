@@ -47,9 +47,9 @@ async def test_a_watcher_sees_every_event_of_its_workflow_once_and_in_order() ->
         assert await ended(daemon, other.workflow) == "succeeded"
         # replaying the event log gives the same events
         assert flat(await watch_to_end(daemon, accepted.workflow)) == events
-        event_log = await daemon.engine.story(accepted.workflow, "0.0", limit=10_000)
+        event_log = await daemon.engine.raw_past_events(accepted.workflow, "0.0", limit=10_000)
         assert flat([event_log]) == events
-        assert (await daemon.engine.story(accepted.workflow, event_log.token)).events == ()
+        assert (await daemon.engine.raw_past_events(accepted.workflow, event_log.token)).events == ()
 
 
 @run

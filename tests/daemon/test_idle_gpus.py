@@ -144,7 +144,7 @@ async def test_an_idle_task_is_warned_stopped_and_retried_like_any_timeout() -> 
         assert is_running(daemon) and len(site.notes) == 2
         await site.measure(daemon, 2, [IDLE, IDLE], [IDLE, IDLE])
         assert not is_running(daemon)
-        kinds = {event.kind for event in (await daemon.engine.story(1)).events}
+        kinds = {event.kind for event in (await daemon.engine.raw_past_events(1)).events}
         assert "ItemBackedOff" in kinds and "RecoveryStarted" not in kinds
         await site.measure(daemon, 14, [IDLE, IDLE], [IDLE, IDLE], attempt=AttemptId(1, "t", 0, 2))
         assert await ended(daemon, 1) == "failed"

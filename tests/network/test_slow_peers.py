@@ -125,10 +125,10 @@ async def test_the_redis_sink_skips_a_silent_address(monkeypatch, scheme, first_
 async def upload_four(handle):
     async with serving(handle) as url:
         client = BlobClient(url, "any", "team")
-        client._retries.has_connected = True
+        client.retries.has_connected = True
         client._connections._may_upgrade = False
         data = bytes(blob_client.MIN_DIRECT_BYTES)
-        await asyncio.gather(*(asyncio.to_thread(client._put_as, digit * 64, data) for digit in "1234"))
+        await asyncio.gather(*(asyncio.to_thread(client.put_as, digit * 64, data) for digit in "1234"))
 
 
 @pytest.mark.parametrize("timeout_s", [1.0, 0.2], ids=["four would time out", "even one does"])

@@ -289,4 +289,4 @@ def test_wrong_settings_are_explained_without_the_password(changes, problem):
 )
 def test_the_address_comes_from_the_operator_or_the_login(user, email, address):
     sink = SinkSettings(name="m", kind="user-notices", url_file="u", domain="x.test", addresses={"root": "ops@x.test"})
-    assert sink._address_of(user, email) == address
+    assert sink.address_of(user, email) == address

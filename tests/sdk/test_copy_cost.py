@@ -33,7 +33,7 @@ def test_an_unchanged_local_input_is_hashed_once_and_keeps_its_digest(tmp_path, 
     (tmp_path / "data").write_bytes(content := bytes(range(250)))
     has_every_chunk = SimpleNamespace(upload=iter)
     blobs = SimpleNamespace(
-        project="p", _batches=has_every_chunk, put=lambda data, **_: hashlib.sha256(data).hexdigest()
+        project="p", batches=has_every_chunk, put=lambda data, **_: hashlib.sha256(data).hexdigest()
     )
     digest = transfer.upload(blobs, tmp_path / "data").digest
     hashed = []

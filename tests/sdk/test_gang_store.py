@@ -241,7 +241,7 @@ def test_every_shard_of_a_gang_is_kept_if_the_blob_store_refuses_some(tmp_path, 
     (tmp_path / "volume").mkdir()
     gang = refused_pods(tmp_path, monkeypatch, 3, 0, shared=[f"{tmp_path}/volume"])
     for rank in refused_ranks:
-        gang.setups[rank].daemon.blobs._put_as = refuse
+        gang.setups[rank].daemon.blobs.put_as = refuse
     with pytest.raises(StagingError, match=r"the quota is used up; .* out is at \S+/volume/") as raised:
         gang.store()
     assert raised.value.cause == "output" and ("lacks the files of rank 1" in str(raised.value)) == (1 in refused_ranks)

@@ -17,7 +17,7 @@ def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, m
     monkeypatch.setattr(progress_watch, "INTERVAL_S", 0.01)
     (tmp_path / "initial.pt").touch()
     warnings = queue.Queue()
-    daemon = SimpleNamespace(_warn_of_lost_progress=warnings.put)
+    daemon = SimpleNamespace(warn_of_lost_progress=warnings.put)
     plan, env = {"keeps_checkpoint": True}, {"FFD_RANK": "0"}
     setup = SimpleNamespace(
         rank=0, plan=plan, env=env, directory=str(tmp_path.resolve()), checkpoint=None, daemon=daemon
@@ -39,7 +39,7 @@ def test_link_that_is_replaced_after_a_save_gets_a_warning(tmp_path: Path, monke
     link = CheckpointLink.at("out", str(shared))
     link.create(False, "1")
     plan, env = {"checkpoint": "out"}, {"FFD_RANK": "0", "FFD_CHECKPOINT_DIR": str(shared)}
-    daemon = SimpleNamespace(_warn_of_lost_progress=warnings.append)
+    daemon = SimpleNamespace(warn_of_lost_progress=warnings.append)
     setup = SimpleNamespace(rank=0, plan=plan, env=env, directory=str(work), checkpoint=link, daemon=daemon)
     watch = progress_watch.ProgressWatch(setup)
     (work / "out/state").touch()
@@ -61,7 +61,7 @@ def test_a_directory_that_is_deleted_with_the_pod_gets_a_warning_once_it_is_used
     saved.mkdir()
     monkeypatch.chdir(work)
     plan, env = {"loses_checkpoint": True}, {"FFD_CHECKPOINT_DIR": str(saved)}
-    daemon = SimpleNamespace(_warn_of_lost_progress=lambda text, is_directory_lost: warnings.append(text))
+    daemon = SimpleNamespace(warn_of_lost_progress=lambda text, is_directory_lost: warnings.append(text))
     directory = str(work) if is_private else ""
     setup = SimpleNamespace(rank=0, plan=plan, env=env, directory=directory, checkpoint=None, daemon=daemon)
     watch = progress_watch.ProgressWatch(setup)

@@ -122,7 +122,7 @@ class Outcome(NamedTuple):
     def blames_healthy_node(self) -> bool:
         if self.cause.kind == "gpu-error":
             return self.cause.node != self.sick_node
-        return self.cause._awaited_node not in ("", self.sick_node if self.case.verdict == "awaited" else "")
+        return self.cause.awaited_node not in ("", self.sick_node if self.case.verdict == "awaited" else "")
 
     @property
     def is_right(self) -> bool:

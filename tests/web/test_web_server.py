@@ -152,9 +152,9 @@ def test_a_range_of_steps_keeps_its_points_and_gaps():
     for column in (curve.steps, curve.times_ms, curve.values):
         column.extend([0, 10, 20, 30, 15, 40])
     curve.gaps = [1, 3, 5]
-    part = curve._between(15, 20)
+    part = curve.between(15, 20)
     assert list(part.steps) == list(part.times_ms) == list(part.values) == [20, 15] and part.gaps == [1]
-    assert list(curve._between(None, 10).steps) == [0, 10] and not curve._between(41, None)
+    assert list(curve.between(None, 10).steps) == [0, 10] and not curve.between(41, None)
 
 
 # ---------------------------------------------------------------------------------------------------------- `ffd web`

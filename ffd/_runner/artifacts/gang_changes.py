@@ -45,7 +45,7 @@ class InitialFiles:
             "deleted": [name for path, name in names.items() if not os.path.lexists(path)],
         }
 
-    def _names(self) -> list[str]:
+    def names(self) -> list[str]:
         """Return the files with which the replica started."""
         return [path[len(self._root) :] for path in self._signatures]
 

@@ -56,7 +56,7 @@ def list_copies(
     parts = {each.name + LIST: NO_COPY for each in artifacts if each not in private}
     for name, path, destination, _, initial, *_ in private:
         if not destination and initial is not None:
-            with _falling_back(name), client._keeping_connections():
+            with _falling_back(name), client.keeping_connections():
                 copy = ReplicaCopy(client, setup.rank, path, initial, may_follow=link_rule(setup, name))
                 parts[name + LIST], copies[name] = send(client, copy.listing), copy
     return copies, parts
@@ -75,7 +75,7 @@ def upload_shares(setup: Setup, copies: dict[str, ReplicaCopy], layouts: Parts) 
         if reason := layouts.get(name + REFUSED):
             setup.refused[name] = reason
         elif digest := layouts.get(name + LAYOUT):
-            with _falling_back(name), client._keeping_connections():
+            with _falling_back(name), client.keeping_connections():
                 parts[name + SHARE] = send(client, copy.upload_share(Layout(*receive(client, digest))))
     answer = next(iter(setup.daemon.wait_for_gang("uploaded", parts)), {})
     return [name for name in copies if name + STORED in answer]
@@ -102,7 +102,7 @@ def _assemble(
     for name, path, destination, _, initial, *_ in artifacts:
         digests = [parts.get(name + LIST, "") for parts in listed]
         if not destination and initial is not None and all(digests) and set(digests) - {NO_COPY}:
-            with _falling_back(name), client._keeping_connections():
+            with _falling_back(name), client.keeping_connections():
                 copy = ReplicaCopy(client, 0, path, initial, link, link_rule(setup, name))
                 assembly = Assembly(copy, in_parallel(listing_of, digests))
                 if left_out := reservation.choose_left_out(name, copy.root, link, assembly.size()):
@@ -117,14 +117,14 @@ def _assemble(
     uploading = start(partial(setup.daemon.wait_for_gang, "uploaded", layouts))
     own, merged = {}, {}
     for name, assembly in assemblies.items():
-        with _falling_back(name), client._keeping_connections():
+        with _falling_back(name), client.keeping_connections():
             own[name] = assembly.own.upload_share(assembly.layout)
     uploaded = uploading.result()
     for name, assembly in assemblies.items():
         sent = zip(listed, uploaded)
         digests = [NO_COPY if lists[name + LIST] == NO_COPY else parts.get(name + SHARE, "") for lists, parts in sent]
         shares: list[Share] = []
-        with _falling_back(name), client._keeping_connections():
+        with _falling_back(name), client.keeping_connections():
             shares += in_parallel(share_of, filter(None, digests))
             if name in own and len(shares) == len(listed):
                 merged[name] = _finish(setup, name, assembly, [own[name], *shares])

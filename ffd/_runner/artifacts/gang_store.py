@@ -113,10 +113,10 @@ class ReplicaCopy:
             if self._signatures[entry.path][2] != entry.size:
                 raise chunking.changed_error(self.path_of(entry.path))
         changes = initial.changes()
-        if initial._names() and not changes:
+        if initial.names() and not changes:
             raise NeedsFiles  # The program has replaced the artifact's directory by a link.
         untouched, deleted = ([name[1:] for name in changes.get(kind, ())] for kind in ("untouched", "deleted"))
-        changed = {name[1:] for name in initial._names()}.difference(untouched, deleted)
+        changed = {name[1:] for name in initial.names()}.difference(untouched, deleted)
         hashes = {path: self.hash_of(path) if rank and path in self._signatures else "" for path in sorted(changed)}
         self.listing = Listing(entries, skipped, untouched, deleted, hashes)
 
@@ -230,7 +230,7 @@ class Assembly:
         digests = [digest for share in shares for digest in share.fragments]
         offsets: dict[int, int] = {}
         with open(scratch, "wb") as file:
-            for index, data in self._client._batches.download(digests, lambda index, get: (index, get())):
+            for index, data in self._client.batches.download(digests, lambda index, get: (index, get())):
                 offsets.setdefault(ranks[index], file.tell())
                 file.write(memoryview(data)[MARK_BYTES:])
         return [offsets.get(rank, 0) for rank in range(len(shares))]
@@ -246,5 +246,5 @@ class Assembly:
     def discard_fragments(self, shares: Iterable[Share]) -> None:
         """Delete the temporary blobs. The garbage collector deletes any that remain."""
         digests = {digest for share in shares for digest in share.fragments}
-        with suppress(Refusal), self._client._keeping_connections():
-            list(transfer.in_parallel(lambda digest: self._client._discard(digest, self.layout.key), digests))
+        with suppress(Refusal), self._client.keeping_connections():
+            list(transfer.in_parallel(lambda digest: self._client.discard(digest, self.layout.key), digests))

@@ -58,15 +58,15 @@ class SpaceWait:
         self._setup = setup
         self._paths = paths
         self._is_only_copy = ran_s is not None
-        self._wait_s = max(ran_s or 0.0, setup.daemon.blobs._retries.repair_s)
+        self._wait_s = max(ran_s or 0.0, setup.daemon.blobs.retries.repair_s)
         self._latest_s = latest_s
         self._until_s: float | None = None
         self._lock = threading.Lock()
 
     def install(self) -> None:
         client = self._setup.daemon.blobs
-        client._pause_after = self._pause
-        client._retries_when_full = False
+        client.pause_after = self._pause
+        client.retries_when_full = False
 
     def _pause(self, refusal: Refusal) -> bool:
         """Wait a little if a refusal may pass, and return whether to try again. Several threads may call this."""
@@ -90,7 +90,7 @@ class SpaceWait:
             return
         waits = "trying again"
         if self._is_only_copy:
-            self._setup.daemon.blobs._retries.repair_s = 0.0  # This wait now decides how long to try.
+            self._setup.daemon.blobs.retries.repair_s = 0.0  # This wait now decides how long to try.
             waits = "this pod has no volume to keep them on, so it tries again"
         advice = f"copy {', '.join(self._paths)} with `ffd exec`"
         if path := self._copy_path():

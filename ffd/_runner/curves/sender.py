@@ -67,7 +67,7 @@ class Sender:
             self._end_rows()
             self._restarts_count += 1
             for buffer in self._buffers:
-                buffer._set_restart(self._restarts_count)
+                buffer.set_restart(self._restarts_count)
 
     def close(self, patience_s: float) -> None:
         """Send the remaining points. Give up when the daemon has not answered for `patience_s`."""

@@ -113,7 +113,7 @@ async def _latest_runs(access: Access, wishes: Wishes) -> list[WorkflowPage]:
 async def _deliveries(access: Access, project: str) -> tuple[NoticeDelivery, ...]:
     """Describe the sinks that serve `project`, or any project if it is "", and have an address for the caller."""
     user, records, export = access.principal.name, access.engine.records(), access.engine.export()
-    sinks = export._notice_sinks(user) if export else []
+    sinks = export.notice_sinks(user) if export else []
     if not sinks:
         hint = "its operator must add a sink of the kind user-notices; see `ffd docs notifications`"
         raise Refusal("this daemon sends no notices", code="conflict", hint=hint)
@@ -125,7 +125,7 @@ async def _deliveries(access: Access, project: str) -> tuple[NoticeDelivery, ...
     email = (await identities.remembered(records, user)).email
     deliveries = []
     for sink, is_failing, next_at_ms in sinks:
-        if address := sink._address_of(user, email):
+        if address := sink.address_of(user, email):
             latest = decode_record(await records.get(delivery_key(sink.name, user)), LatestDelivery) or LatestDelivery()
             deliveries.append(NoticeDelivery(sink.name, address, is_failing, next_at_ms=next_at_ms, **asdict(latest)))
     if not deliveries:

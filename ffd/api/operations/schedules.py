@@ -181,7 +181,7 @@ class Schedules:
             raise Refusal(f"invalid schedule name {name[:80]!r}", field="name", hint=hint)
         timetables.check(timetable, self._now_ms())
         refuse_keys(submission)
-        submission = replace(submission, key="", dry_run=False)._for_schedule(name)
+        submission = replace(submission, key="", dry_run=False).for_schedule(name)
         checked, command = await self._submitter.prepare(access, submission, timetable.on)
         assert command is not None
         project = checked.project

@@ -119,7 +119,7 @@ def _loss(
 ) -> Loss | None:
     if checkpoint.is_in_run_dir:
         return None if capabilities.has_run_dir else NO_RUN_CLAIM
-    path = checkpoint._launch_path(_with_params(checkpoint.path, params))
+    path = checkpoint.launch_path(_with_params(checkpoint.path, params))
     if not path:
         return None if capabilities.keeps_checkpoints else NO_CHECKPOINT_CLAIM
     workdir = _with_params(task.workdir, params)

@@ -138,8 +138,8 @@ def _options(repeat: Repeat, command: Submit) -> Iterator[Part]:
     request = repeat.request
     row = repeat.original.row
     spec = command.spec
-    if command.after and command.after == ",".join(str(run.workflow) for run in row._after_runs):
-        yield KEPT, f"the wait for {some(run.handle for run in row._after_runs)}"
+    if command.after and command.after == ",".join(str(run.workflow) for run in row.after_runs):
+        yield KEPT, f"the wait for {some(run.handle for run in row.after_runs)}"
     elif command.after or row.after:
         yield CHANGED, f"it waits for {command.after or 'no run'}"
     if command.scheduled_at:

@@ -216,7 +216,7 @@ class Repeat:
     async def _same_wait(self, access: Access) -> str:
         """Return the IDs of the runs that the original waited for. Their names may mean newer runs by now."""
         row = self.original.row
-        for run in row._after_runs:
+        for run in row.after_runs:
             try:
                 await access.engine.workflow(run.workflow)
             except Refusal as refusal:
@@ -224,7 +224,7 @@ class Repeat:
                     raise
                 message = f"{row.handle} waited for {run.handle}, which was deleted"
                 raise _conflict(message, "name another run with --after RUN") from None
-        return ",".join(str(run.workflow) for run in row._after_runs)
+        return ",".join(str(run.workflow) for run in row.after_runs)
 
     def kept_inputs(self) -> dict[str, RunInput]:
         """Return the artifacts of other runs that the original got, except those that the request names again."""

@@ -70,7 +70,7 @@ async def submit_shell(
 ) -> tuple[SubmitResult, SharedPlaces]:
     """Submit a shell, unless the caller could not enter it. Also return the places that it shares with `origin`."""
     access.engine.exec_runtime()
-    if submitter._capabilities.has_files and sys.platform != "linux":
+    if submitter.capabilities.has_files and sys.platform != "linux":
         raise Refusal("the local runtime can run a shell only on Linux", code="unsupported")
     if is_trial:
         idle = TRIAL_IDLE

@@ -58,7 +58,7 @@ class StagingNeeds(NamedTuple):
 
 def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
     whole = [
-        task for task in spec.tasks + spec.finally_tasks if task.env or task.role_programs or task._lists_checkpoints
+        task for task in spec.tasks + spec.finally_tasks if task.env or task.role_programs or task.lists_checkpoints
     ]
     tasks = all_role_tasks(whole)
     uris = {

@@ -82,7 +82,7 @@ class Submitter:
         self._auth = auth  # used to check the names of approvers
         self._limits = limits
         self._rates = rates or RateLimits(limits)
-        self._capabilities = capabilities  # the features that the runtime supports
+        self.capabilities = capabilities  # the features that the runtime supports
         self._snapshots = SnapshotReader(limits)
         self._earlier_checkpoints = EarlierCheckpoints(capabilities)
         self._compiler = SubmissionCompiler(limits, capabilities)
@@ -119,7 +119,7 @@ class Submitter:
                 result = msgspec.structs.replace(result, warnings=result.warnings + warnings)
             return result, command
         self._check_request(request)
-        repeat = await find_repeat(access, self._capabilities, request)
+        repeat = await find_repeat(access, self.capabilities, request)
         return await self._prepare(run_keys.for_copy_of(access, repeat.original.row), repeat.submission, repeat)
 
     async def _prepare(
@@ -129,13 +129,13 @@ class Submitter:
         compiled = await self._compiler.compile(submission, access.team)
         needed_keys = submitter_keys(compiled.asked.secrets)
         if repeat:
-            submission = await repeat.complete(access, self._capabilities, compiled.spec, needed_keys)
+            submission = await repeat.complete(access, self.capabilities, compiled.spec, needed_keys)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(submitted_project(submission, compiled.spec))
-        review = Review(access, self._capabilities, self._snapshots, submission, compiled.spec, project, params)
+        review = Review(access, self.capabilities, self._snapshots, submission, compiled.spec, project, params)
         review.inherits_terminal = self._inherits_terminal(access, repeat)
         await review.check_workflow(compiled, self._auth)
-        review.warnings += run_keys.check_keys(submission, needed_keys, self._capabilities)
+        review.warnings += run_keys.check_keys(submission, needed_keys, self.capabilities)
 
         await _resolve_run_inputs(review, compiled, repeat.kept_inputs() if repeat else {}, trigger)
         if repeat:
@@ -189,7 +189,7 @@ class Submitter:
         A request without variables, as from a browser, keeps the default of the run that it repeats. The daemon's
         variables then replace the terminal's.
         """
-        if not self._capabilities.inherits_terminal or not access.is_daemon_user:
+        if not self.capabilities.inherits_terminal or not access.is_daemon_user:
             return False
         return bool(access.submitter_env) or (repeat is not None and repeat.original.row.inherits_terminal)
 
@@ -211,7 +211,7 @@ class Submitter:
         new_params = _submitted_params(compiled.spec, submission)
         params = {param.name: param.default for param in compiled.spec.params} | merged.params | new_params
 
-        review = Review(access, self._capabilities, self._snapshots, merged, compiled.spec, run.project, params, run)
+        review = Review(access, self.capabilities, self._snapshots, merged, compiled.spec, run.project, params, run)
         review.inherits_terminal = (await access.engine.stored_run(run.id)).row.inherits_terminal
         if run.code and not review.uses_snapshot:
             review.submission = msgspec.structs.replace(merged, code=run.code, code_commit=run.code_commit)
@@ -238,7 +238,7 @@ class Submitter:
         if files := await access.engine.source(run.id):
             spec = await anyio.to_thread.run_sync(with_source, spec, files)
         scripts = await anyio.to_thread.run_sync(job_scripts, all_role_tasks(spec.tasks + spec.finally_tasks))
-        review = Review(access, self._capabilities, self._snapshots, submission, spec, run.project, run.params, run)
+        review = Review(access, self.capabilities, self._snapshots, submission, spec, run.project, run.params, run)
         review.inherits_terminal = (await access.engine.stored_run(run.id)).row.inherits_terminal
         await review.check_files(scripts)
         return await _build_change(review, run, new_params={})
@@ -290,7 +290,7 @@ class Submitter:
         try:
             compiled = await self._compiler.compile(submission, access.team)
             review = Review(
-                access, self._capabilities, self._snapshots, submission, compiled.spec, submission.project, {}
+                access, self.capabilities, self._snapshots, submission, compiled.spec, submission.project, {}
             )
             return await review.find_mistakes(compiled)
         except Refusal as refusal:
@@ -298,7 +298,7 @@ class Submitter:
 
     def runs_in_place(self, submission: Submission) -> bool:
         """Return whether the tasks of an accepted submission run in its `base_dir`."""
-        return self._capabilities.has_files and bool(submission.base_dir) and not submission.code
+        return self.capabilities.has_files and bool(submission.base_dir) and not submission.code
 
     def _check_request(self, submission: Submission) -> None:
         """Raise `Refusal` if a field of the request is invalid or exceeds a limit."""

@@ -42,9 +42,9 @@ def unrecorded_warnings(spec: Spec) -> tuple[str, ...]:
     """Warn that pods record no files, if a cached task should follow data that is outside its key."""
     names = []
     for task in spec.tasks:
-        if task.cache is None or not task.cache._follows_inputs:
+        if task.cache is None or not task.cache.follows_inputs:
             continue
-        if task.volumes or task.template or (task.cache.rerun_on_change and task.cache._replaces_snapshot):
+        if task.volumes or task.template or (task.cache.rerun_on_change and task.cache.replaces_snapshot):
             names.append(task.name)
     if not names:
         return ()

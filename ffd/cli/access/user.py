@@ -20,7 +20,7 @@ CANCEL_HINT_COUNT = 20  # workflow IDs in the suggested command
 SCHEDULE_COLUMNS = [
     Column("SCHEDULE", lambda page: page.name),
     Column("PROJECT", lambda page: page.project),
-    Column("CRON", lambda page: page.timetable._text),
+    Column("CRON", lambda page: page.timetable.text),
     Column("PAUSED", lambda page: page.paused),
 ]
 WORKFLOW_COLUMNS = [

@@ -138,7 +138,7 @@ def _has_work(term: LoadedTerm) -> bool:
 
 
 def _awaited_retries(term: LoadedTerm) -> dict[str, str]:
-    awaited = {live.handle: live.row._awaited for live in term.state.workflows.values()}
+    awaited = {live.handle: live.row.awaited for live in term.state.workflows.values()}
     return {handle: run.handle for handle, run in awaited.items() if run and run.state in ("failed", "cancelled")}
 
 

@@ -194,7 +194,7 @@ class _Planner:
     ) -> list[Change]:
         """List a schedule's changes. If there are any, let the daemon check it, and plan to set it."""
         caller = self._live.caller
-        trial = replace(schedule.submission, dry_run=True)._for_schedule(name)
+        trial = replace(schedule.submission, dry_run=True).for_schedule(name)
         code = ""
         if schedule.spec.code is not None:
             wanted = schedule.spec.code
@@ -206,7 +206,7 @@ class _Planner:
 
         facts = wanted_facts(schedule, code)
         if page is None:
-            changes = [Change("+", tenant, f"schedule {name}: {schedule.timetable._text} ({facts['tz']})")]
+            changes = [Change("+", tenant, f"schedule {name}: {schedule.timetable.text} ({facts['tz']})")]
         else:
             texts = fact_changes(stored_facts(page), facts)
             if texts and not self._is_applier:

@@ -121,7 +121,7 @@ def set_schedule(name: str, schedule: Schedule, *, exists: bool) -> Request:
     project = schedule.submission.project
 
     async def send(client: Client) -> Sequence[str]:
-        submission = schedule.submission._for_schedule(name)
+        submission = schedule.submission.for_schedule(name)
         warnings: tuple[str, ...] = ()
         if schedule.spec.code is not None:
             submission, snapshot = await with_snapshot(client, submission)

@@ -127,7 +127,7 @@ def set_(
             no_cache=no_cache,
             documents=source.documents,
         )
-        submission = submission._for_schedule(schedule_name)
+        submission = submission.for_schedule(schedule_name)
         if code_dir or may_have_code(source):
             submission, snapshot = await with_snapshot(client, submission, code_dir)
             if snapshot is not None:
@@ -174,7 +174,7 @@ def ls(session: Session, form: str, owner: str = "") -> None:
     columns = [
         Column("PROJECT", lambda page: page.project),
         Column("NAME", lambda page: page.name),
-        Column("CRON", lambda page: page.timetable._text),
+        Column("CRON", lambda page: page.timetable.text),
         Column("NEXT", _next_time),
         Column("OWNER", lambda page: user_label(page.owner, page.owner_display_name)),
         Column("LAST", lambda page: _outcome(page.history[0]) if page.history else ""),

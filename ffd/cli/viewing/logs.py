@@ -463,7 +463,7 @@ async def _first_fail(query: Query) -> Query:
     if cause is None or cause.rank < 0:
         raise Refusal("no replica has failed", code="not_found", hint=f"ffd why {refs.format_ref(*target[:3])}")
     failed_target = target._replace(task=cause.task or target.task, item=cause.item if cause.item >= 0 else target.item)
-    return query._replace(target=failed_target, ranks=(cause._log_rank,), attempt=query.attempt or cause.attempt)
+    return query._replace(target=failed_target, ranks=(cause.log_rank,), attempt=query.attempt or cause.attempt)
 
 
 async def _within_role(query: Query, tasks: Mapping[str, TaskPage], role: str) -> Query:

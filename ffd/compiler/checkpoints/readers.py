@@ -42,7 +42,7 @@ def link_readers(tasks: tuple[Task, ...], sites: Sequence[Site], path: Path, fau
 
     `sites` lists all expressions of the file. `path` is the location of `tasks` in the file, for diagnostics.
     """
-    producers = [task for task in tasks if task._lists_checkpoints]
+    producers = [task for task in tasks if task.lists_checkpoints]
     if not producers:
         return tasks
     uses: dict[str, list[tuple[str, str]]] = {}  # task -> (a task that refers to it, the attribute)

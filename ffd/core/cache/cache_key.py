@@ -253,7 +253,7 @@ def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callabl
         origins = [(rename(name), live.tasks[name].row.state, origins_of(live, name)) for name in upstream]
         place: Any = row.base_dir
         if row.code:
-            place = ("code", "" if spec.cache._replaces_snapshot else row.file_digests.get(WHOLE_SNAPSHOT, row.code))
+            place = ("code", "" if spec.cache.replaces_snapshot else row.file_digests.get(WHOLE_SNAPSHOT, row.code))
         parts = ("all", row.project, place, *program(spec, rename(spec.name)), files, origins)
         if spec.cache.version:
             parts += (("version", row.name, spec.cache.version),)

@@ -78,7 +78,7 @@ def rerun_reason(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: i
     """Return why an item must run although a result has its key, or "". `before` was stored with that result."""
     if task.cache is None or task.cache.rerun_on_change is False:
         return ""
-    if task.cache._follows_inputs:
+    if task.cache.follows_inputs:
         files = _changed_files(before, live, task, reads)
         has_only_lost_data = set(reads.gone) >= {*files, *reads.changed} and not any(map(is_source, files))
         if not has_only_lost_data:

@@ -163,7 +163,7 @@ def _task_parts(live: LiveWorkflow, spec: Task) -> list[Part]:
         return parts
     if not row.code:
         parts.append(("directory", "", row.base_dir))
-    elif not cache._replaces_snapshot:
+    elif not cache.replaces_snapshot:
         parts.append(("code", "", row.file_digests.get(WHOLE_SNAPSHOT, row.code)))
     if cache.version:
         parts.append(("cache", "version", cache.version))

@@ -35,7 +35,7 @@ def recording_of(dag: Dag, task: Task, launch: Launch) -> Recording | None:
     return Recording(
         keyed=(*cache.files, *artifacts),
         written=tuple([word.path for word in parse_command(task.script) if word.role == "redirection"]),
-        includes_snapshot=cache._replaces_snapshot,
+        includes_snapshot=cache.replaces_snapshot,
         ignores_code=bool(cache.key or cache.version),
         run_outputs=tuple([path for path, name in run_outputs(dag).items() if name not in task.written_needs]),
     )

@@ -125,13 +125,13 @@ class ClusterCapacity:
                 self._touch(node_capacity)
                 node_capacity.allocate(place, request)
 
-    def _allocate_by_node(self, places: dict[str, list[Place]], request: Resources) -> None:
+    def allocate_by_node(self, places: dict[str, list[Place]], request: Resources) -> None:
         """Allocate like `allocate`, but faster, for equal replicas that are already grouped by node."""
         for name, on_node in places.items():
             node_capacity = self.nodes.get(name)
             if node_capacity is not None:
                 self._touch(node_capacity)
-                node_capacity._allocate_all(on_node, request)
+                node_capacity.allocate_all(on_node, request)
 
     def release(self, places: tuple[Place, ...], request: Resources) -> None:
         """Release `request` for each replica in `places`, skipping nodes that are not in the inventory."""

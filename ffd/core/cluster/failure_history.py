@@ -103,7 +103,7 @@ class FailureHistory:
             return self.confirm(item, attempt.places, at_ms, renews=True)
         if cause is None or cause.kind not in RECORDED_CAUSES or not cause.node:
             return {}
-        if not cause._failed_node and attempt._is_multi_node:
+        if not cause.failed_node and attempt.is_multi_node:
             return {}  # That node may only have waited. The awaited one is in `Item.awaited`.
         earlier = self.nodes.get(cause.node, ())
         if cause.kind == "node-lost" and any(

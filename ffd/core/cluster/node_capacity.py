@@ -178,10 +178,10 @@ class NodeCapacity:
             count = min(count, self.rdma_count // rdma_devices(self.node, request))
         if self.extended:
             for label, _ in request.node_labels:
-                count = min(count, self._extended_fit_count(label))
+                count = min(count, self.extended_fit_count(label))
         return max(count, 0)
 
-    def _extended_fit_count(self, label: str) -> int:
+    def extended_fit_count(self, label: str) -> int:
         """Return how many more replicas that require a label the extended resources allow, or else the most slots."""
         taken = self.node.extended_by_label.get(label, {})
         return min([self.extended[name] // amount for name, amount in taken.items()], default=self.node.slot_count)
@@ -208,7 +208,7 @@ class NodeCapacity:
             self.mig[request.mig_profile] = [index for index in free if index not in taken]
             self._adjust_lost_slices(place, request.mig_profile, 1)
 
-    def _allocate_all(self, places: list[Place], request: Resources) -> None:
+    def allocate_all(self, places: list[Place], request: Resources) -> None:
         """Allocate resources for several replicas. This is equivalent to calling `allocate` for each, but faster."""
         first, count = places[0], len(places)
         if count > 1:

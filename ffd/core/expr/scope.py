@@ -109,7 +109,7 @@ class Scope(msgspec.Struct, frozen=True):
             params=param_types(spec.params),
             tasks={task.name: output_types(task) for task in (*spec.tasks, *spec.finally_tasks)},
             fanouts={task.name: task for task in (*spec.tasks, *spec.finally_tasks) if task.is_fanout},
-            with_checkpoints=frozenset(t.name for t in (*spec.tasks, *spec.finally_tasks) if t._lists_checkpoints),
+            with_checkpoints=frozenset(t.name for t in (*spec.tasks, *spec.finally_tasks) if t.lists_checkpoints),
         )
 
     def for_task(self, task: Task, *, is_final: bool = False) -> Scope:

@@ -27,13 +27,13 @@ PAUSED_BY = "metrics.pause_on_nan"
 
 def _add_warning(context: StepContext, attempt: AttemptId, item: Item, attention: Attention) -> None:
     """Flag an item as needing attention, unless it already has a warning of this kind."""
-    if item._attention_of(attention.kind) is None:
+    if item.attention_of(attention.kind) is None:
         context.emit(ev.AttentionNeeded(attempt, attention))
 
 
 def _clear_warning(context: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
     """Clear the item's warning of this kind, if it has one."""
-    if item._attention_of(kind) is not None:
+    if item.attention_of(kind) is not None:
         context.emit(ev.AttentionCleared(attempt, kind))
 
 
@@ -82,7 +82,7 @@ def _pause(context: StepContext, live: LiveWorkflow, attempt: AttemptId, attenti
 
     # A restart is recorded as a preemption, so the item is queued again without using up a retry.
     cause = Cause("preempted", f"restarted by {PAUSED_BY}", reason="nan")
-    context.emit(ev.AttemptStopping(attempt, cause, context._program_grace_ms(task)))
+    context.emit(ev.AttemptStopping(attempt, cause, context.program_grace_ms(task)))
 
 
 def step_seen(context: StepContext, report: reports.StepSeen) -> None:

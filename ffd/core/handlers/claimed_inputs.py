@@ -100,6 +100,6 @@ def _producer_request(live: LiveWorkflow, producer: LiveTask, number: int, reade
         env=env,
         env_pieces=env_pieces,
         workdir=workdir,
-        checkpoint_path=task.checkpoint._launch_path(checkpoint_path) if task.checkpoint else "",
+        checkpoint_path=task.checkpoint.launch_path(checkpoint_path) if task.checkpoint else "",
         checkpoint_in_run_dir=task.checkpoint is not None and task.checkpoint.is_in_run_dir,
     )

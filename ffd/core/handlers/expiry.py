@@ -64,7 +64,7 @@ def set_after(context: StepContext, command: SetAfter) -> None:
     live = load_target(context, command)
     if live is None:
         return
-    if live.row._awaited is None:
+    if live.row.awaited is None:
         message = f"{live.handle} does not wait for another run, so its `after` cannot change"
         refuse(context, live, Refusal(message, code="conflict", field="after", hint="submit a new run with --after"))
     elif outdated := awaited_runs.refuse_if_outdated(context.state, command):

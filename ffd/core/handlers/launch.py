@@ -163,7 +163,7 @@ def _may_have_timers(context: StepContext, attempt: AttemptId) -> bool:
         return True
     if task is None:
         return False
-    return bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
+    return bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.hang_ms)
 
 
 def wait_backoff(context: StepContext, event: ev.ItemBackedOff) -> None:
@@ -266,11 +266,11 @@ def _basic_request(
         live.row.project,
         running.places,
         # The program
-        script=executed_script(task.script, env) if task.bindings and live.dag.spec._keeps_values else task.script,
+        script=executed_script(task.script, env) if task.bindings and live.dag.spec.keeps_values else task.script,
         argv=argv,
         function=task.function,
         with_=with_,
-        checks_waits=live.dag.spec._keeps_values,
+        checks_waits=live.dag.spec.keeps_values,
         is_sbatch=task.kind == "sbatch",
         # Inputs and outputs
         inputs=input_artifacts(live, live_task, evaluated_fields) if has_expressions else (),
@@ -298,13 +298,13 @@ def _basic_request(
         template=task.template,
         # Checkpoints
         keeps_checkpoint=task.checkpoint is not None,
-        checkpoint_path=task.checkpoint._launch_path(checkpoint_path) if task.checkpoint else "",
+        checkpoint_path=task.checkpoint.launch_path(checkpoint_path) if task.checkpoint else "",
         checkpoint_in_run_dir=task.checkpoint is not None and task.checkpoint.is_in_run_dir,
         restored=running.restored,
         forgotten_count=checkpoint_generation(live_task, attempt.item),
         # Time limits
-        idle_ms=task.timeouts._hang_ms,
-        grace_ms=context._program_grace_ms(task),
+        idle_ms=task.timeouts.hang_ms,
+        grace_ms=context.program_grace_ms(task),
         queue_until_ms=queue_until_ms(task, running),
     )
 
@@ -381,7 +381,7 @@ def status_request(context: StepContext, attempt: AttemptId) -> effects.Launch:
             base_dir=live.row.base_dir,
             resources=each.resources,
             launcher=each.gang.launcher,
-            idle_ms=each.timeouts._hang_ms,
+            idle_ms=each.timeouts.hang_ms,
             report_only=True,
             is_sbatch=each.kind == "sbatch",
         )
@@ -395,7 +395,7 @@ def status_request(context: StepContext, attempt: AttemptId) -> effects.Launch:
 
 def set_workflow_timer(context: StepContext, live: LiveWorkflow) -> None:
     """Set the timer for the workflow's own timeout, if it has one and does not wait for another run."""
-    if live.dag.spec.timeout_ms and live.row._awaited is None:
+    if live.dag.spec.timeout_ms and live.row.awaited is None:
         timer = Timer("workflow", AttemptId(live.row.id, task="", item=-1, attempt=0))  # names only the workflow
         set_timer(context, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 

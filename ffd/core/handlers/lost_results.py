@@ -37,7 +37,7 @@ def lost_output_cause(
 
     `outputs` has the stored values. `warnings` has the reasons by output name, and the output file's fault under "".
     """
-    if not live.dag.spec._keeps_values or "discarded_output" in spec.accept_doubts:
+    if not live.dag.spec.keeps_values or "discarded_output" in spec.accept_doubts:
         return None
     declared = [name for name in spec.outputs if not spec.is_artifact(name)]
     problems = [warnings[name] for name in declared if name in warnings and not is_no_value_warning(name, warnings)]
@@ -84,7 +84,7 @@ def unfollowed_job_cause(live: LiveWorkflow, task: LiveTask, report: ReplicaExit
     if not task.vertex.children or "unfollowed_job" in task.vertex.spec.accept_doubts:
         return None
     for doubt in report.doubts:
-        if doubt.kind == "unfollowed_job" and live.dag.spec._keeps_values:
+        if doubt.kind == "unfollowed_job" and live.dag.spec.keeps_values:
             message = f"{doubt.text}; for a side job that no task needs, set `accept_doubts: [unfollowed_job]`"
             return Cause("output", message, report.rank, 0)
     return None
@@ -93,7 +93,7 @@ def unfollowed_job_cause(live: LiveWorkflow, task: LiveTask, report: ReplicaExit
 def empty_ranking_cause(live: LiveWorkflow, name: str) -> Cause | None:
     """Return a failure if the run ranks the trials of a task, and none of those that succeeded has a value."""
     ranked_task, output = ranked_output(live)
-    if ranked_task != name or not live.dag.spec._keeps_values:
+    if ranked_task != name or not live.dag.spec.keeps_values:
         return None
     if not live.tasks[name].vertex.spec.is_fanout and len(live.dag.copies.get(name, ())) < 2:
         return None

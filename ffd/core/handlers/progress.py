@@ -74,7 +74,7 @@ def _record_save(context: StepContext, attempt_id: AttemptId, attempt: Attempt, 
         return
 
     is_first_save = last_at_ms == 0
-    confirms_failures = is_first_save and attempt._is_multi_node
+    confirms_failures = is_first_save and attempt.is_multi_node
     context.emit(ev.ProgressSeen(attempt_id, at_ms, confirms_failures))
     if not confirms_failures:
         return
@@ -112,10 +112,10 @@ def assess_attempt(context: StepContext, attempt_id: AttemptId, task: Task, item
     attempt = state.failed_attempts[attempt_id]
 
     avoided = item.avoided
-    if attempt._is_multi_node:
+    if attempt.is_multi_node:
         has_progressed = nodes_proven_at_ms(item, attempt, state.policy, state.now_ms) > 0
         counted = cause
-        has_only_waited = cause.node != cause._failed_node
+        has_only_waited = cause.node != cause.failed_node
         if has_only_waited and avoided is not None and cause.node in avoided.failed:  # It would make a suspect.
             spec = state.workflows[attempt_id.workflow].spec_of(attempt_id.task, attempt_id.item)
             unusable = [cause.node, *listed_nodes(state, spec, item, state.now_ms)]

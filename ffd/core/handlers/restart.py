@@ -159,7 +159,7 @@ def _apply_restart(
         raise_for_submission(context, live, command.doubts)
         finished = {each for each, task in live.tasks.items() if task.row.state in TERMINAL}
         warnings += cluster_warnings(context.state, live.dag, row.project, finished)
-    _interrupt_items(context, command, items, grace_ms=context._program_grace_ms(old_task))
+    _interrupt_items(context, command, items, grace_ms=context.program_grace_ms(old_task))
 
     return Restarted(
         workflow=row.id,
@@ -429,7 +429,7 @@ def _restart_warnings(context: StepContext, live: LiveWorkflow, command: Restart
     if live.row.code and command.spec is None and not command.pause:
         yield restart_hint(live.dag.spec)
 
-    other_stops = [each.stop_cause for each in attempts if each.stop_cause and not each.stop_cause._is_restart]
+    other_stops = [each.stop_cause for each in attempts if each.stop_cause and not each.stop_cause.is_restart]
     if other_stops:
         yield f"an attempt was already stopping ({other_stops[0].kind}), so it runs again only if that cause is retried"
 

@@ -73,9 +73,9 @@ class StepContext:
         That is the program's time to exit, plus time to upload any artifacts that have `store_on_failure`.
         """
         upload_ms = self.state.policy.failure_upload_ms if task.stored_on_failure else 0
-        return min(self._program_grace_ms(task) + upload_ms, self.state.policy.max_grace_ms)
+        return min(self.program_grace_ms(task) + upload_ms, self.state.policy.max_grace_ms)
 
-    def _program_grace_ms(self, task: Task) -> int:
+    def program_grace_ms(self, task: Task) -> int:
         """Return how long the task's program may take to exit after SIGTERM before it is killed.
 
         A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`. Both are

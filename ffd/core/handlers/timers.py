@@ -166,7 +166,7 @@ def _workflow_timer(context: StepContext, report: reports.TimerFired) -> None:
     live = context.state.workflows.get(report.timer.attempt.workflow)
     if live is None:
         return
-    if live.row._awaited is not None:
+    if live.row.awaited is not None:
         return  # Its time starts when the other run has succeeded.
     if live.row.finalizing:
         return  # It has reached its `finally` tasks.

@@ -107,7 +107,7 @@ def _name_next(context: StepContext, task: LiveTask, report: ValueRequested) -> 
 def _trials_refusal(live: LiveWorkflow, task: LiveTask) -> Refusal | None:
     """Refuse a queue whose items are the trials of a sweep, because each trial would see only some of the values."""
     spec = task.vertex.spec
-    if len(task.items) < 2 or "shared_queue" in spec.accept_doubts or not live.dag.spec._keeps_values:
+    if len(task.items) < 2 or "shared_queue" in spec.accept_doubts or not live.dag.spec.keeps_values:
         return None
     if ranked_output(live)[0] == spec.name:
         difference = "are ranked"

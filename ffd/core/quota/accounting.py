@@ -152,12 +152,12 @@ class UsageLedger:
         _used_since: The latest results of `used_by_project`, by start time. Each charge updates them.
     """
 
-    __slots__ = ("_changed", "_since_load", "_used_since", "periods")
+    __slots__ = ("_changed", "_used_since", "periods", "since_load")
 
     def __init__(self) -> None:
         self.periods: dict[Period, dict[Account, dict[int, Totals]]] = {}
         self._changed: dict[tuple[Period, Account], None] = {}
-        self._since_load: dict[str, Totals] = {}
+        self.since_load: dict[str, Totals] = {}
         self._used_since: dict[int, dict[str, int]] = {}
 
     def load(self, key: str, row: bytes) -> None:
@@ -220,8 +220,8 @@ class UsageLedger:
 
     def _add_span(self, account: Account, column: int, millis: int, from_ms: int, until_ms: int) -> None:
         is_reported = from_ms < until_ms and column < FIRST_CAUSE
-        if is_reported and (account[0] in self._since_load or len(self._since_load) < MAX_ROWS):
-            _add(self._since_load.setdefault(account[0], []), column, millis * (until_ms - from_ms))
+        if is_reported and (account[0] in self.since_load or len(self.since_load) < MAX_ROWS):
+            _add(self.since_load.setdefault(account[0], []), column, millis * (until_ms - from_ms))
         while from_ms < until_ms:
             is_old = from_ms - from_ms % MONTH_MS + MONTH_MS < until_ms - HOURLY_FOR_MS
             length_ms, step_ms = (MONTH_MS, MONTH_MS) if is_old else (DAY_MS, HOUR_MS)

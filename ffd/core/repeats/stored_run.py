@@ -73,7 +73,7 @@ def reusable_tasks(live: LiveWorkflow, command: Submit) -> set[str]:
             return True
         if cache is None or cache.ttl_ms or cache.rerun_on_change or live.tasks[task.name].row.state != "succeeded":
             return False
-        return is_same_code or cache._replaces_snapshot
+        return is_same_code or cache.replaces_snapshot
 
     running = {name: None for name, task in diff.dag.tasks.items() if not is_reused(task)}
     diff.dag.add_downstream(running)

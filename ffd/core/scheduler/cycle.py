@@ -359,11 +359,11 @@ class Cycle:
             self._obligations.is_insisting = False
         return proposal
 
-    def _work_done(self) -> int:
+    def work_done(self) -> int:
         return self._work_count + self._admitter.work_count
 
     def _has_work_budget(self) -> bool:
-        return self._work_done() < self._state.limits.cycle_work_count and not self._admitter.needed_rests
+        return self.work_done() < self._state.limits.cycle_work_count and not self._admitter.needed_rests
 
     def _workflow_of(self, candidate: Candidate) -> LiveWorkflow:
         return self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]

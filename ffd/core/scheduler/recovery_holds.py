@@ -106,7 +106,7 @@ def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
     """
     if item.restarted_from is not None:
         return True
-    return attempt._is_multi_node and is_held_cause(cause)  # Any free node will do for a gang on one node.
+    return attempt.is_multi_node and is_held_cause(cause)  # Any free node will do for a gang on one node.
 
 
 def first_pull_hold(state: State, attempt_id: AttemptId, item: Item, attempt: Attempt, cause: Cause) -> bool | None:
@@ -400,7 +400,7 @@ def occupy(state: State, hold: RecoveryHold) -> None:
     if type(hold.request) is RoleRequest:  # The replicas have different requests.
         state.capacity.allocate(hold.places, hold.request)
     else:
-        state.capacity._allocate_by_node(hold.by_node, hold.request)
+        state.capacity.allocate_by_node(hold.by_node, hold.request)
     close_nodes(state, hold.closed, HELD_REASON)
 
 

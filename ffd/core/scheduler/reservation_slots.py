@@ -26,7 +26,7 @@ def is_multi_node(state: State, shape: Shape) -> bool:
         return False
     if type(shape.request) is RoleRequest:  # The replicas need different resources, so counting them is not enough.
         return not fits_on_one_node(state.capacity, shape.request, min_replicas)
-    return min_replicas > fit_index_of(state.capacity)._max_replicas_per_node(shape.request)
+    return min_replicas > fit_index_of(state.capacity).max_replicas_per_node(shape.request)
 
 
 def has_separate_slots(state: State) -> bool:

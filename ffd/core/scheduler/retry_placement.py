@@ -54,7 +54,7 @@ def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> 
     devices = state.failures.devices_of((live.row.id, name, number))
     if devices:
         return devices
-    if cause._failed_node and cause.kind != "preempted":
+    if cause.failed_node and cause.kind != "preempted":
         return [(cause.node, WHOLE_NODE)]
     return []
 
@@ -293,7 +293,7 @@ def move_retry(
     for choice in _choices_with_awaited(item, devices):
         places = places_without(choice)
         if places is not None:
-            awaited_node = item.cause._awaited_node if item.cause is not None else ""
+            awaited_node = item.cause.awaited_node if item.cause is not None else ""
             if awaited_node and item.recovery is not None:
                 surplus = _surplus_nodes(state, item.recovery.nodes, awaited_node, places)
                 if surplus:
@@ -313,7 +313,7 @@ def _choices_with_awaited(item: Item, devices: list[Device]) -> list[list[Device
         return failed
     awaited = _avoidance_choices([(node, WHOLE_NODE) for node, _ in item.awaited])
     both = [choice + awaited[0] for choice in failed]
-    if item.cause is not None and item.cause._awaited_node:
+    if item.cause is not None and item.cause.awaited_node:
         return both + awaited + failed
     return both + failed + awaited
 

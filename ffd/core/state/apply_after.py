@@ -14,7 +14,7 @@ def awaited_run_changed(state: PersistentState, e: ev.AwaitedRunChanged, at_ms: 
     row = state.workflows[e.workflow].row
     assert row.after is not None, row.handle
     changed = e.run or replace(row.after, state=e.state)
-    runs = tuple([changed if run.workflow == changed.workflow else run for run in row._after_runs])
+    runs = tuple([changed if run.workflow == changed.workflow else run for run in row.after_runs])
     _set_runs(state, e.workflow, runs, at_ms)
 
 
@@ -32,5 +32,5 @@ def _set_runs(state: PersistentState, workflow: int, runs: tuple[AwaitedRun, ...
     row.also_after = runs[:-1]
     row.after = runs[-1]
     state._add_waiter(live)
-    if row._awaited is None and row.state not in TERMINAL:
+    if row.awaited is None and row.state not in TERMINAL:
         row.started_at_ms = at_ms  # The wait does not count toward the workflow's timeout or duration.

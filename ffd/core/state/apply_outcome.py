@@ -137,7 +137,7 @@ def copy_result_to_item(e: ev.AttemptEnded, spec: TaskSpec, attempt: Attempt, it
     item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 means that it never ran.
 
     item.run_left_ms = 0
-    if e.cause and e.cause._is_restart:  # `ffd restart` must not reset the project's maximum run time.
+    if e.cause and e.cause.is_restart:  # `ffd restart` must not reset the project's maximum run time.
         item.run_left_ms = apply_restart.run_time_left_ms(attempt, at_ms)
     if e.cause is not None and e.cause.kind == "oom" and spec.request_fields:
         item.oom_count += 1  # Only a resource request with expressions can read `run.oom_count`.

@@ -37,7 +37,7 @@ def active_usage(state: State, since_at_ms: int, now_ms: int) -> Iterator[tuple[
 
 def usage_since_load(state: State, now_ms: int) -> dict[str, Totals]:
     """Return each project's GPU time in the attempts that are active or have ended since the state was loaded."""
-    totals = {project: list(charged) for project, charged in state.usage._since_load.items()}
+    totals = {project: list(charged) for project, charged in state.usage.since_load.items()}
     for (project, _, _), part in active_usage(state, 0, now_ms):
         totals[project] = sum_of(totals.get(project, []), part)
     return totals

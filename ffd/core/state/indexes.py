@@ -321,8 +321,8 @@ class IndexedState(EligibilitySource):
 
     def _add_waiter(self, live: LiveWorkflow) -> None:
         """Index a waiting workflow under all its runs, because one that has succeeded can still be retried."""
-        if live.row._awaited is not None:
-            for run in live.row._after_runs:
+        if live.row.awaited is not None:
+            for run in live.row.after_runs:
                 self.waiters.setdefault(run.workflow, {})[live.row.id] = live
 
     def _add_workflow(

@@ -328,9 +328,9 @@ class PersistentState(IndexedState):
         self._release_shared_dag(digest=live.row.spec)
 
     def _drop_waiter(self, row: Workflow) -> None:
-        if row._awaited is None:
+        if row.awaited is None:
             return
-        for awaited in row._after_runs:
+        for awaited in row.after_runs:
             waiters = self.waiters[awaited.workflow]
             del waiters[row.id]
             if not waiters:

@@ -115,7 +115,7 @@ def avoided_after(
     """Return the list after a multi-node attempt has ended with `cause`."""
     failed = cause.node if cause.kind in BLAMING_CAUSES else ""
     has_used_suspect = any(place.node == avoided.suspect for place in attempt.places)
-    has_run_long = 0 < attempt.running_at_ms <= attempt._worked_until_ms(now_ms) - PROGRESS_MS
+    has_run_long = 0 < attempt.running_at_ms <= attempt.worked_until_ms(now_ms) - PROGRESS_MS
     if avoided.has_swapped and has_run_long and not has_used_suspect:
         has_progressed = True
     is_forgiven = has_used_suspect if has_progressed else bool(failed) and not has_used_suspect
@@ -127,6 +127,6 @@ def avoided_after(
     if not failed or avoided.has_swapped:
         return avoided
     if failed in avoided.failed:
-        suspect = cause._awaited_node or failed
+        suspect = cause.awaited_node or failed
         return AvoidedNodes(with_nodes(avoided, (suspect,), now_ms).entries, suspect=suspect, has_swapped=True)
     return replace(avoided, failed=(*avoided.failed, failed)[-MAX_AVOIDED_COUNT:])

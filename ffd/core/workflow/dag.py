@@ -223,7 +223,7 @@ class Dag:
         )
         self.has_approvals = any(task.approve for task in self.tasks.values())
         self.has_item_requests = any(task.request_fields for task in self.tasks.values())
-        self.has_kept_checkpoints = any(task._lists_checkpoints for task in self.tasks.values())
+        self.has_kept_checkpoints = any(task.lists_checkpoints for task in self.tasks.values())
         self._after_failure: dict[str, frozenset[str]] = {}
         self._first_after_failure: dict[str, int] = {}
         self._requests: dict[tuple[Resources, Gang], list[Task]] = {}
@@ -424,7 +424,7 @@ def dag_of(spec: bytes) -> Dag:
 def is_timed(task: Task) -> bool:
     """Return whether the task may need timers: for a timeout, an elastic gang's `wait`, or the start of services."""
     timeouts = task.timeouts
-    has_timeout = timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts._hang_ms
+    has_timeout = timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.hang_ms
     return bool(has_timeout or task.gang.min_replicas or task.gang.roles)
 
 

@@ -78,7 +78,7 @@ class ExprContext(Mapping[str, Any]):
         self._index = index
         self._meter = meter
         self.key_order = KeyOrder() if live.dag.spec.is_python else None
-        self.keeps_values = live.dag.spec._keeps_values
+        self.keeps_values = live.dag.spec.keeps_values
         self._rendered_chars = 0
         self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
         self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`

@@ -55,7 +55,7 @@ def nodes_proven_at_ms(item: Item, attempt: Attempt, policy: Policy, now_ms: int
         return 0 if hung_in_save and earlier.has_saved else saves.last_at_ms
     if earlier.has_saved or not has_worked_long(item, attempt, now_ms):
         return 0
-    return attempt._worked_until_ms(now_ms)
+    return attempt.worked_until_ms(now_ms)
 
 
 def progress_after(
@@ -78,7 +78,7 @@ def progress_after(
 
 def _short_since_ms(item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> int:
     """Return `Progress.short_since_ms` after an attempt. One that used all of its `timeout` counts as long."""
-    is_long = 0 < attempt.running_at_ms <= attempt._worked_until_ms(now_ms) - LONG_ATTEMPT_MS
+    is_long = 0 < attempt.running_at_ms <= attempt.worked_until_ms(now_ms) - LONG_ATTEMPT_MS
     since_ms = (item.last_progress or NO_PROGRESS).short_since_ms
     if is_long or cause.reason in RUN_TIME_LIMITS:
         since_ms = 0

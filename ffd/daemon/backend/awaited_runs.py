@@ -45,20 +45,20 @@ class AwaitedRuns:
     async def set_after(self, command: SetAfter, ask: Callable[..., Awaitable[Answer]]) -> Answer:
         """Move a wait, or end it. A workflow whose wait is ended gets the files that the other run has by then."""
         row = await self._read_row(command.workflow)
-        if row is None or row._awaited is None:  # The core refuses it, unless it is a repetition.
+        if row is None or row.awaited is None:  # The core refuses it, unless it is a repetition.
             return await ask(command)
         if command.after:
-            runs = await resolve(self._term, command, [run for run in row._after_runs if not run.is_pending])
+            runs = await resolve(self._term, command, [run for run in row.after_runs if not run.is_pending])
             await self._refuse_cycle(row, runs)
         else:
-            runs = [replace(run, state="released") if run.is_pending else run for run in row._after_runs]
+            runs = [replace(run, state="released") if run.is_pending else run for run in row.after_runs]
         return await self._ask_with(command, runs, ask)
 
     async def retry(self, command: Retry, row: Workflow | None, ask: Callable[..., Awaitable[Answer]]) -> Answer:
         """Retry a workflow. `row` is its stored row, or None if it is unfinished."""
         if row is None or row.after is None or key_scope(command) in self._term.state.keys:
             return await ask(command)
-        if row._awaited is None:
+        if row.awaited is None:
             command = replace(command, after_used=await _check_directory(row.after))
             with suppress(Refusal):
                 latest = await look_up(self._term, row.after.workflow, row.after.handle)
@@ -68,7 +68,7 @@ class AwaitedRuns:
         if refusal := await refuse_retry(self._term, row):
             raise refusal
         runs = []
-        for run in row._after_runs:
+        for run in row.after_runs:
             try:
                 runs.append(await look_up(self._term, run.workflow, run.handle))
             except Refusal:  # It had succeeded before it was deleted.
@@ -116,8 +116,8 @@ class AwaitedRuns:
             if workflow not in seen:
                 seen.add(workflow)
                 other = await self._read_row(workflow)
-                if other is not None and other._awaited is not None:
-                    stack += [(handle, run.workflow) for run in other._after_runs]
+                if other is not None and other.awaited is not None:
+                    stack += [(handle, run.workflow) for run in other.after_runs]
 
     async def _read_row(self, workflow: int) -> Workflow | None:
         await self._term.commits.wait_readable()
@@ -184,7 +184,7 @@ async def look_up(term: LoadedTerm, workflow: int, handle: str) -> AwaitedRun:
 async def refuse_retry(term: LoadedTerm, row: Workflow) -> Refusal | None:
     """Return an error if a cancelled workflow waits for a run that can never succeed. Its hint is the way out."""
     messages = {}
-    for run in row._after_runs:
+    for run in row.after_runs:
         try:
             with suppress(Unavailable):  # The run exists, and its state is changing.
                 if run.is_pending:
@@ -221,11 +221,11 @@ async def cancel_stranded(term: LoadedTerm, store: Store) -> None:
         for gone in ended
         if gone not in stored
         for live in term.state.waiters.get(gone, {}).values()
-        for run in live.row._after_runs
+        for run in live.row.after_runs
         if run.workflow == gone and run.is_pending
     ]
     for row, run in stranded:
-        if run not in row._after_runs:  # A user has just changed the wait.
+        if run not in row.after_runs:  # A user has just changed the wait.
             continue
         why = f"{run.handle}, which it waited for, was deleted or has expired"
         try:

@@ -271,7 +271,7 @@ async def _record_files(
         row.params | command.given,
         "" if command.code else row.base_dir,
         attachment,
-        skips_data=is_running or row._awaited is not None,
+        skips_data=is_running or row.awaited is not None,
         run=row,
         unread=unread,
         keeps_record=is_running and spec.tasks[0].is_fanout and records.keeps_script(command.workflow),

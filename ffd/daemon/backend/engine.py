@@ -400,7 +400,7 @@ class DaemonEngine(TaskCalls, TenantReads):
     async def preview_retry(
         self,
         workflow: int,
-        mended: Spec | None,
+        updated_spec: Spec | None,
         given: Mapping[str, Any],
         task: str = "",
         keep_checkpoints: bool = False,
@@ -418,7 +418,7 @@ class DaemonEngine(TaskCalls, TenantReads):
         row, spec = await reads.read(workflow, partial(row_and_spec, workflow))
         command = Retry(
             workflow=workflow,
-            mended=mended,
+            mended=updated_spec,
             given=dict(given),
             file_digests=dict(file_digests or {}),
             code=code,
@@ -433,7 +433,7 @@ class DaemonEngine(TaskCalls, TenantReads):
             failure_ms=self.require_leader().cleanup.periods.failure_ms,
         )
         term = self.require_leader()
-        page = await preview_with_warnings(self._deps, term, command, row, mended or spec, submitter_env)
+        page = await preview_with_warnings(self._deps, term, command, row, updated_spec or spec, submitter_env)
         return await restarts.with_old_checkpoints(self._deps, term, self.runs_dir, workflow, page)
 
     async def shell_source(self, workflow: int, task: str, item: int) -> ShellSource:
@@ -567,7 +567,7 @@ class DaemonEngine(TaskCalls, TenantReads):
     ) -> AsyncGenerator[EventBatch, None]:
         return watch_events(EventBatch, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
-    async def story(
+    async def raw_past_events(
         self, workflow: int, token: str = "", limit: int = 1000, only: Callable[[str, AttemptId], bool] | None = None
     ) -> WatchPage:
         return await read_event_log(WatchPage, self.require_leader(), workflow, token, limit, only)
@@ -580,7 +580,7 @@ class DaemonEngine(TaskCalls, TenantReads):
     async def status(self) -> DaemonPage:
         term, settings = self.term, self._deps.settings.daemon
         page = DaemonPage(
-            public_url=self._deps.settings.daemon._web_url(),
+            public_url=self._deps.settings.daemon.web_url(),
             version=ffd.__version__,
             role=self._role(),
             leader_address=self.leader.told if self.leader else "",

@@ -123,7 +123,7 @@ async def complete(
     claims = term.state.path_claims  # An attempt may be waiting for a path that another task uses until it has stopped.
     for attempt in claims.waiting:
         is_subject = attempt.workflow == workflow and task in ("", attempt.task) and item in (-1, attempt.item)
-        if is_subject and (awaited := claims._awaited(attempt)):
+        if is_subject and (awaited := claims.awaited(attempt)):
             headline += f"; {attempt.task} is {awaited}"
             break
     for attempt, reason in term.obstacles(workflow).items():
@@ -200,7 +200,7 @@ async def _without_broken_chain(term: LoadedTerm, answer: AnswerPage, workflow: 
     For example, C waits for B, and B waits for A. If B was cancelled and A can never succeed, retrying B cannot help C.
     """
     live = term.state.workflows.get(workflow)
-    awaited = live.row._awaited if live else None
+    awaited = live.row.awaited if live else None
     if awaited is None or awaited.state != "cancelled":
         return answer
     with suppress(Refusal):  # It has just been deleted.

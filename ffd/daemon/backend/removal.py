@@ -125,7 +125,7 @@ def _waiting_for(workflow: int, state: State) -> tuple[str, ...]:
     return tuple(
         live.handle
         for live in state.waiters.get(workflow, {}).values()
-        if any(run.workflow == workflow and run.is_pending for run in live.row._after_runs)
+        if any(run.workflow == workflow and run.is_pending for run in live.row.after_runs)
     )[:LISTED_USERS_COUNT]
 
 

@@ -134,12 +134,12 @@ def _awaits_other(row: Workflow, after: str) -> bool:
 
     The lists match if each reference can mean an awaited run, and each awaited run has a reference. The order matters
     only for the last run, whose files the workflow can use. `row.after` is that last run, `row.also_after` has the
-    others, and `row._after_runs` has all of them.
+    others, and `row.after_runs` has all of them.
     """
     if row.after is None or not after:
         return row.after is not None or bool(after)
     refs = [ref.strip() for ref in after.split(",")]
-    are_all_known = all(any(_may_mean(ref, run) for run in row._after_runs) for ref in refs)
+    are_all_known = all(any(_may_mean(ref, run) for run in row.after_runs) for ref in refs)
     are_all_named = all(any(_may_mean(ref, run) for ref in refs) for run in row.also_after)
     return not (are_all_known and are_all_named and _may_mean(refs[-1], row.after))
 

@@ -224,7 +224,7 @@ def _source_rank(term: LoadedTerm, attempt: AttemptId, rank: int) -> int:
 
 
 def _idle_ms(term: LoadedTerm, attempt: AttemptId) -> int:
-    return term.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts._hang_ms
+    return term.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.hang_ms
 
 
 async def stop_reason(term: LoadedTerm, attempt: AttemptId, rank: int) -> str:

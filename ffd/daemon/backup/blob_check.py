@@ -241,12 +241,12 @@ class Check:
             return
         own = self._rows.records.get(DATABASE, b"").decode()
         unshipped = {each for each in self._workflows if f"{WORKFLOW}{each:019d}" not in self._rows.records}
-        for other in await cold._databases() - {own} if unshipped else ():
+        for other in await cold.list_databases() - {own} if unshipped else ():
             if own:
                 kind = f"logs seem to be stored under the ID {other}, and must be moved to this database's ID {own}"
             else:
                 kind = f"the database lacks the ID {other} of its cold logs, until a daemon with cold logs finds it"
-            for workflow, at_ms in (await cold._last_writes(other)).items():
+            for workflow, at_ms in (await cold.last_writes(other)).items():
                 row = self._workflows[workflow] if workflow in unshipped else None
                 if row and row.accepted_at_ms <= at_ms <= (row.ended_at_ms or at_ms) + CLOCK_SKEW_MS:
                     self.problems[kind].add(row.handle)

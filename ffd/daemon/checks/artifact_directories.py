@@ -219,7 +219,7 @@ def _works_by_path(live: LiveWorkflow, task: LiveTask, name: str) -> dict[tuple[
 
 def _reads_earlier_run(other: LiveWorkflow, live: LiveWorkflow) -> bool:
     """Return whether `other` was submitted to run after a run of the same workflow as `live`, which has succeeded."""
-    runs = [run for run in other.row._after_runs if not run.is_pending]
+    runs = [run for run in other.row.after_runs if not run.is_pending]
     return other.row.project == live.row.project and any(run.handle.rpartition(".")[0] == live.row.name for run in runs)
 
 

@@ -68,7 +68,7 @@ async def _find_later_run(reads: Reads, store: Store, reader: Workflow, run: Awa
     query = ListQuery(project=reader.project, since_at_ms=awaited.ended_at_ms, limit=MAX_RUNS)
     listings = await store.list_workflows(query)
     later = {each.workflow for each in listings if each.live or each.ended_at_ms > awaited.ended_at_ms}
-    others = sorted(later - {reader.id, *(each.workflow for each in reader._after_runs)})
+    others = sorted(later - {reader.id, *(each.workflow for each in reader.after_runs)})
     rows = Rows(workflows=dict(await store.read_heads(others)))
     for workflow in others:
         row = row_of(workflow, rows)

@@ -232,7 +232,7 @@ class NamedData:
         commands = [_command(live, task, role, attempt.item, started_at_ms, outputs) for role in role_tasks(spec)]
 
         row = live.row
-        is_snapshot_unkeyed = task.row.work_queue is None and spec.cache is not None and spec.cache._replaces_snapshot
+        is_snapshot_unkeyed = task.row.work_queue is None and spec.cache is not None and spec.cache.replaces_snapshot
         directory = "" if row.code or has_inputs(spec.env) else row.base_dir
         project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
         return await self._open(project, searches), commands

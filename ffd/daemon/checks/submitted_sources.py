@@ -348,7 +348,7 @@ def _upstream_periods(run: _Run, live: LiveWorkflow, name: str) -> list[tuple[in
     until_ns = (task.row.opened_at_ms + 1) * MS_NS
     if vertex.producer or not task.row.opened_at_ms:
         until_ns = FOREVER_NS
-    if live.row._after_runs:
+    if live.row.after_runs:
         return [(0, until_ns)]
     if run.entry.first_launch_at_ns and (vertex.spec.needs or vertex.producer or vertex.is_final):
         return [(run.entry.first_launch_at_ns, until_ns)]

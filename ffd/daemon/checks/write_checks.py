@@ -89,7 +89,7 @@ class WriteChecks:
                 for directory, times in writes.directories.items():
                     if directory not in of_others:
                         files.note_changes(directory, times, command, logged, None)
-                    if cache._follows_inputs:
+                    if cache.follows_inputs:
                         written.left_out.extend(files.note_data(written.note, directory, times, command))
                 written.incomplete.extend(name for name in writes.truncated if written.note.data.get(name))
             return written

@@ -184,7 +184,7 @@ class Activity:
         if attempt in self._contacts:
             return self._contacts[attempt]
         current = self._state.current(attempt)
-        timeout_ms = 0 if current is None else current[1].vertex.spec.timeouts._hang_ms
+        timeout_ms = 0 if current is None else current[1].vertex.spec.timeouts.hang_ms
         if not timeout_ms:
             return _Contact(late_ms=STALL_MS)
         self._contacts[attempt] = _Contact(late_ms=LATE_KEEPALIVE_FACTOR * keepalive_interval_ms(timeout_ms))

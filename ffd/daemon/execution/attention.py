@@ -65,7 +65,7 @@ class AttentionMonitor:
         if attempt.attempt > 1 and item.worker is None and not _counts_lines(task.vertex.spec):
             self.check_speed(attempt)
         await self.observe_step(attempt, watch.first_step)
-        known = item._attention_of("nan")
+        known = item.attention_of("nan")
         name = watch.diverged_metric()
         if name is None:
             if known is not None and watch.is_finite(known.metric):
@@ -97,7 +97,7 @@ class AttentionMonitor:
                     )
                 elif item.last_progress and item.state in ("ready", "backoff"):
                     warning = rules.failure_warning(live.row, item, self._clock.wall_ms())
-                    if warning and not item._attention_of(warning.kind):
+                    if warning and not item.attention_of(warning.kind):
                         hold = hold_of(self._state, live, name, number)
                         if advice := preemption_advice(self._state, hold, self._clock.wall_ms()):
                             warning = replace(warning, text=f"{warning.text}; {advice}")
@@ -109,7 +109,7 @@ class AttentionMonitor:
         step = self._ephemeral.metrics(attempt).get("step")
         if not isinstance(step, int) or not 0 <= step < 1 << 63:  # A metric can have the name `step` too.
             step = -1
-        if stall := item._attention_of("no_progress"):
+        if stall := item.attention_of("no_progress"):
             if rules.has_recovered(item, stall, step, now_ms):
                 yield AttentionChecked(attempt, stall.kind, None)
         elif not liveness.phases and not self.is_unheard(attempt):  # In a phase, the program has already ended.

@@ -171,7 +171,7 @@ class SubmitterEnvs:
         variables = _passed_on(terminal) if terminal else self._own_variables()
         if self._deps.lifetime != "lasting":
             return _Plan(variables, is_for_sbatch=False, from_submitter=tasks, from_daemon=[])
-        is_own_job = bool(tasks) and is_one_line(spec) and not self._deps.settings._is_shared()
+        is_own_job = bool(tasks) and is_one_line(spec) and not self._deps.settings.is_shared()
         if inherits_terminal or is_own_job:
             if any(inherits_env(task.env) for task in tasks):
                 variables = self._own_variables() | variables

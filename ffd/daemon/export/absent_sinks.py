@@ -47,6 +47,6 @@ async def records_of_missed(deps: Dependencies, records: Records, listings: Sequ
 def add_missed(cursor: Cursor, selection: EventFilter, record: bytes) -> None:
     """Add the workflows in a record of `MISSED_PREFIX` to the gaps of the sink that has returned."""
     counts = ((key.partition(":"), count) for key, count in _decode(record).items())
-    if total := sum(count for (state, _, project), count in counts if selection._may_select(project, state)):
+    if total := sum(count for (state, _, project), count in counts if selection.may_select(project, state)):
         cursor.gap_count += total
         cursor.last_gap = f"retention removed {counted(total, 'workflow')} while the sink was not configured"

@@ -34,7 +34,7 @@ class EventFilter:
     def has_project(self, project: str) -> bool:
         return not self._projects or any(is_within(project, scope) for scope in self._projects)
 
-    def _may_select(self, project: str, state: str) -> bool:
+    def may_select(self, project: str, state: str) -> bool:
         """Return whether a workflow that ended in this state can have a selected event."""
         if self._states.keys() == {"workflow.ended"} and not {"", state} & self._states["workflow.ended"]:
             return False

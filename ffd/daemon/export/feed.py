@@ -144,7 +144,7 @@ class Feed:
         if not self._has_backlog:
             await self._deliver(None)  # find the lag before connecting, which may fail
         self.resolved = await self._resolve_url()
-        public_url = self._deps.settings.daemon._web_url()
+        public_url = self._deps.settings.daemon.web_url()
         context = SinkContext(self.cursor.source, self._history, self.cursor.receipts, public_url)
         sink = self._deps.sink_types[self.settings.kind](self.resolved, context)
         self.paced = sink if isinstance(sink, PacedSink) else None

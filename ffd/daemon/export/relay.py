@@ -134,7 +134,7 @@ class Relay:
     def statuses(self) -> list[SinkStatus]:
         return [self._status(feed) for feed in self._feeds.values()]
 
-    def _notice_sinks(self, user: str) -> list[NoticeSink]:
+    def notice_sinks(self, user: str) -> list[NoticeSink]:
         return [
             NoticeSink(feed.settings, feed.is_failing, feed.paced.next_at_ms(user) if feed.paced else 0)
             for feed in self._feeds.values()

@@ -119,7 +119,7 @@ class Archiver:
             after = (page[-1].number, page[-1].index + len(page[-1].events) - 1)
         return entries
 
-    async def _delete_past_ttl(self, now_ms: int, ttl_ms: int, limit: int) -> list[int]:
+    async def delete_past_ttl(self, now_ms: int, ttl_ms: int, limit: int) -> list[int]:
         """Delete up to `limit` expired workflows that are too old for the archive, and return their IDs.
 
         The caller holds the lock that retries take.

@@ -309,7 +309,7 @@ class LogShipper:
         The measured use of a running attempt is shipped only `with_use`.
         Return the problems with single logs, such as an unreadable file, which must not hold up the others.
         """
-        known = await self._register(term, {attempt.workflow for attempt in attempts})
+        known = await self.register(term, {attempt.workflow for attempt in attempts})
         if known:
             await require_running(term).restores.cover()
         await term.commits.wait_readable()
@@ -352,7 +352,7 @@ class LogShipper:
                 is_done &= await self._series.ship(use_series_of(attempt), delete=delete)
         return is_done
 
-    async def _register(self, term: LoadedTerm, workflows: set[int]) -> set[int]:
+    async def register(self, term: LoadedTerm, workflows: set[int]) -> set[int]:
         """Record that these workflows have cold logs. Return those of them that are stored or archived.
 
         Logs whose TTL has already passed are deleted now, so that they are not uploaded.
@@ -475,7 +475,7 @@ class LogShipper:
         self._logs.forget_attempt(attempt)
         if self._series is not None:
             for each in (attempt, use_series_of(attempt)):
-                series, size = await self._series._delete_local(each)
+                series, size = await self._series.delete_local(each)
                 if size:
                     await unless_full(term, partial(self._sizes.extend, series, 0, size))
 

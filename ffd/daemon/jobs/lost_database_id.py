@@ -16,11 +16,11 @@ async def find_database_id(cold: ColdLogStore, listing_of: Callable[[int], Await
 
     Another database can have such a log too, so call this only if this daemon's disk shows that logs were shipped.
     """
-    if not hasattr(cold, "_databases") or not hasattr(cold, "_last_writes"):
+    if not hasattr(cold, "list_databases") or not hasattr(cold, "last_writes"):
         return ""
     found = []
-    for database in await cold._databases():
-        for workflow, at_ms in sorted((await cold._last_writes(database)).items())[:SAMPLE_COUNT]:
+    for database in await cold.list_databases():
+        for workflow, at_ms in sorted((await cold.last_writes(database)).items())[:SAMPLE_COUNT]:
             if (listing := await listing_of(workflow)) and _ran_at(listing, at_ms):
                 found.append(database)
                 break

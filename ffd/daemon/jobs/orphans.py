@@ -156,7 +156,7 @@ class Orphans:
 
     async def _remove_cold_logs(self, term: LoadedTerm, shipper: LogShipper, logs: TieredLogs) -> None:
         """Queue the deletion of orphaned logs, and register the logs whose records a restore has lost."""
-        list_workflows, database = getattr(logs.cold, "_last_writes", None), await logs.database_id()
+        list_workflows, database = getattr(logs.cold, "last_writes", None), await logs.database_id()
         unregistered: dict[int, int] = await list_workflows(database) if list_workflows and database else {}
         async for page in _record_pages(term, WORKFLOW):
             workflows = [int(key.removeprefix(WORKFLOW)) for key in page]
@@ -168,7 +168,7 @@ class Orphans:
         for start in range(0, len(found_again), BATCH_COUNT):
             batch = found_again[start : start + BATCH_COUNT]
             await for_each(partial(_record_sizes, term, logs), batch, SHIPPERS_COUNT)
-            await shipper._register(term, set(batch))
+            await shipper.register(term, set(batch))
         if expired := {each for each in unknown if self._is_past(unregistered[each], self._logs_ttl_ms)}:
             async for key, match in self._archive_files(term):
                 expired.difference_update(

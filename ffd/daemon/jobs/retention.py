@@ -182,7 +182,7 @@ class Retention:
                 log_removals(self._deps, listings, deleted_ids)
             else:
                 archiver = Archiver(self._deps, self._engine, term, term.archive)
-                deleted_ids = await archiver._delete_past_ttl(cutoff_ms, self._archive_ttl_ms, limit)
+                deleted_ids = await archiver.delete_past_ttl(cutoff_ms, self._archive_ttl_ms, limit)
         await self._forget(term, deleted_ids)
         return deleted_ids
 

@@ -151,7 +151,7 @@ class RunDetails:
             lines += self._quoted(cause.tail)
         elif cause.task and cause.attempt and formatting.has_log(cause):  # The runtime may not mask secrets.
             attempt = AttemptId(self._page.id, cause.task, max(cause.item, 0), cause.attempt)
-            lines += await self._log_lines(attempt, max(cause._log_rank, 0))
+            lines += await self._log_lines(attempt, max(cause.log_rank, 0))
         if log := formatting.log_ref(refs.Target(self._page.handle), cause, task):
             lines.append(self._command("logs", log))
         return lines

@@ -129,7 +129,7 @@ class NoticeSink(PacedSink):
         is_allowed = holds(principal, "read") and not await block_of(records, user)
         digest = outbox.next_digest()
         news = [each for each in digest.news if holds(principal, "read", each.project)]
-        address = self._settings._address_of(user, (await identities.remembered(records, user)).email)
+        address = self._settings.address_of(user, (await identities.remembered(records, user)).email)
         unfinished = self._collector.unfinished(user)
 
         def finish(outcome: str, detail: str) -> None:

@@ -166,7 +166,7 @@ def _may_have_changed(stored: Rows, replayed: Workflow) -> bool:
         row = msgspec.msgpack.decode(stored.workflows.get(replayed.id, b""), type=Workflow)
     except msgspec.MsgspecError:
         return False
-    if (row.description, row.tags, row._after_runs) != (replayed.description, replayed.tags, replayed._after_runs):
+    if (row.description, row.tags, row.after_runs) != (replayed.description, replayed.tags, replayed.after_runs):
         return True
     return row.round > replayed.round or bool(row.ttl_ms or row.periods or row.removed_at_ms or row.removed_files)
 

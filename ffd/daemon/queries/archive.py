@@ -306,17 +306,17 @@ class History:
             return archived.read_story(after, limit) if archived else []
         return entries
 
-    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
-        entries = await optional.read_story_backwards(self._store, before, workflow, limit)
+    async def read_event_log_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
+        entries = await optional.read_event_log_backwards(self._store, before, workflow, limit)
         if await self._archive.archived_as(workflow):
             archived = await self._archive.read(workflow)
-            return archived.read_story_backwards(before, limit) if archived else []
+            return archived.read_event_log_backwards(before, limit) if archived else []
         return entries
 
-    async def search_story(
+    async def search_event_log(
         self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
     ) -> list[StoryEntry]:
-        entries = await optional.search_story(self._store, after, workflow, limit, markers)
+        entries = await optional.search_event_log(self._store, after, workflow, limit, markers)
         if await self._archive.archived_as(workflow):
             archived = await self._archive.read(workflow)
             return archived.read_story(after, limit, markers) if archived else []

@@ -67,7 +67,7 @@ class ArchivedWorkflow(Versions, frozen=True):
         found = (entry for entry in self.entries[first:] if any(marker in entry.events for marker in markers))
         return [entry.decoded(after) for entry in islice(found, limit)]
 
-    def read_story_backwards(self, before: tuple[int, int], limit: int) -> list[StoryEntry]:
+    def read_event_log_backwards(self, before: tuple[int, int], limit: int) -> list[StoryEntry]:
         """Return the entries that start before a position, newest first."""
         end = bisect_left(self.entries, before, key=lambda entry: (entry.number, entry.index))
         return [entry.decoded() for entry in reversed(self.entries[max(0, end - limit) : end])]

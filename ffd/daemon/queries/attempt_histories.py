@@ -10,7 +10,7 @@ import msgspec
 from ffd.core.model import AttemptId
 from ffd.daemon.queries.publisher import LAST
 from ffd.daemon.write_path.commits import Commits
-from ffd.plugins.interfaces.optional import search_story
+from ffd.plugins.interfaces.optional import search_event_log
 from ffd.plugins.ports import WorkflowHistory
 from ffd.views.attempts import Histories, ItemLogs, LoggedAttempt
 
@@ -40,7 +40,7 @@ class AttemptHistories:
         async with cursor.lock:
             markers = _markers(workflow, task, items)
             searched = (self._commits.durable, LAST)
-            while entries := await search_story(self._store, cursor.position, workflow, ENTRIES_COUNT, markers):
+            while entries := await search_event_log(self._store, cursor.position, workflow, ENTRIES_COUNT, markers):
                 for entry in entries:
                     cursor.histories.note(entry.at_ms, entry.events)
                 cursor.position = (entries[-1].number, entries[-1].index + len(entries[-1].events))

@@ -28,7 +28,7 @@ from ffd.daemon.clock import Alarm, Clock
 from ffd.daemon.queries.ref_resolver import NO_OWNER, Owner, RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, copy_of
-from ffd.plugins.interfaces.optional import read_story_backwards
+from ffd.plugins.interfaces.optional import read_event_log_backwards
 from ffd.plugins.ports import Batch, StoryEntry, WorkflowHistory, is_within
 from ffd.protocol.shapes import EventBatch, WatchPage
 from ffd.views.public_events import public_event
@@ -328,7 +328,7 @@ class Publisher:
         events: list[Any] = []
         entries_count = 1
         while len(events) < limit:
-            entries = await read_story_backwards(self._store, before, workflow, entries_count)
+            entries = await read_event_log_backwards(self._store, before, workflow, entries_count)
             for entry in entries:
                 unread = _published(_numbered(entry))
                 while unread and (wanted_count := limit - len(events)):

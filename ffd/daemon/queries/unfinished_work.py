@@ -70,7 +70,7 @@ def lasting_obstacle(state: State, workflow: int) -> str:
         live = state.workflows.get(each)
         if live is None or live.row.state == "suspended" or live.row.verdict:
             continue
-        for run in live.row._after_runs:
+        for run in live.row.after_runs:
             if run.state in ("failed", "cancelled"):
                 return f"{live.handle} waited for a retry of {run.handle}"
             if run.is_pending and run.workflow not in chain:

@@ -161,7 +161,7 @@ class ShippedSeries(SeriesFiles):
             self.forget_attempt(each)
         return True
 
-    async def _delete_local(self, attempt: AttemptId) -> tuple[AttemptId, int]:
+    async def delete_local(self, attempt: AttemptId) -> tuple[AttemptId, int]:
         """Delete an attempt's file without shipping it. Return the name under which its size is recorded, and that."""
         size = 0
         async with self._lock(attempt):

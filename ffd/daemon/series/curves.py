@@ -95,7 +95,7 @@ class Curve:
         kept.skipped_count = self.skipped_count + len(self) - len(kept)
         return kept
 
-    def _between(self, first: int | None, last: int | None) -> Curve:
+    def between(self, first: int | None, last: int | None) -> Curve:
         """Return the points whose steps are in a range. None leaves an end open."""
         import numpy as np  # see slow_imports
 
@@ -158,7 +158,7 @@ class AttemptCurves:
         self._sources = MetricSources(names_count, self._discard)
         self._restarts: dict[str, int] = {}  # the latest restart in which each metric was reported
         self.loss = ""
-        self._file: tuple[int, int] | None = None  # the size and checksum of the file, if there was only one
+        self.file_state: tuple[int, int] | None = None  # the size and checksum of the file, if there was only one
         self._names_count = names_count
         self._numbers: ChainMap[str, int] = ChainMap()  # each writer's last batch; the other maps are of earlier runs
         self._unnumbered: dict[Source, object] = {}  # the contents of each source's previous batch without a number

@@ -181,14 +181,14 @@ def assemble(parts: Sequence[bytes], names_count: int, earlier: AttemptCurves | 
 
 def _assemble_one(part: bytes, names_count: int, earlier: AttemptCurves | None) -> AttemptCurves:
     """Return the curves of a file. If it has only gained lines since `earlier` was read, decode just those."""
-    size, checksum = (earlier and earlier._file) or (0, 0)
+    size, checksum = (earlier and earlier.file_state) or (0, 0)
     if earlier and part[size : size + 1] == b"\n" and size and zlib.crc32(memoryview(part)[:size]) == checksum:
         curves, added = copy.deepcopy(earlier), part[size:]  # Other threads may still be reading `earlier`.
     else:
         curves, added, checksum = AttemptCurves((), names_count), part, 0
     for _, batch in _timed_batches(added):
         curves.add(batch)
-    curves.loss, curves._file = "", (len(part), zlib.crc32(added, checksum))
+    curves.loss, curves.file_state = "", (len(part), zlib.crc32(added, checksum))
     return curves
 
 

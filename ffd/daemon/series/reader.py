@@ -158,7 +158,7 @@ class _PageBuilder:
             if self._query.smoothing:
                 curve = smooth(curve, self._query.smoothing)
             if self._query.from_step is not None or self._query.to_step is not None:
-                curve = curve._between(self._query.from_step, self._query.to_step)
+                curve = curve.between(self._query.from_step, self._query.to_step)
             start = source.position.point if metric == source.position.metric else 0
             room = (self._left_bytes - fixed_bytes) // POINT_BYTES
             if self._query.raw:

@@ -143,7 +143,7 @@ class SpeedMonitor:
         compared = times.compare(earlier) if earlier else None
         is_last_comparison = earlier is not None and times.steps[-1] >= earlier.steps[-1]
 
-        if warning := item._attention_of(KIND):
+        if warning := item.attention_of(KIND):
             if await self._has_ended(warning, attempt, restart, times, compared):
                 await self._inbox.report([AttentionChecked(attempt, KIND, None)])
         elif compared and min(compared.step_s, times.step_s) > SLOWER_FACTOR * compared.earlier_step_s:

@@ -149,7 +149,7 @@ def policy_settings(deps: Dependencies) -> Settings:
 def are_given(settings: Settings) -> bool:
     """Return whether the settings are an operator's, as opposed to the defaults of a daemon without a settings file."""
     tables = settings.plugins.keys() - {"slurm"}  # a daemon without a file gets this one from the state directory
-    return settings.retention._stated() is not None or settings.retention != Retention() or bool(tables)
+    return settings.retention.stated() is not None or settings.retention != Retention() or bool(tables)
 
 
 def _has_archive(settings: Settings) -> bool:

@@ -351,7 +351,7 @@ class Controller:
             self.state,
             inputs,
             now_ms,
-            _has_backlog=len(self._inbox) > 0,  # While inputs wait, the scheduler postpones most preemption searches.
+            has_backlog=len(self._inbox) > 0,  # While inputs wait, the scheduler postpones most preemption searches.
             _may_schedule=self._deps.lifetime != "maintenance",  # A daemon started for maintenance starts no task.
             _on_scheduling=timer.on_scheduling,
         )

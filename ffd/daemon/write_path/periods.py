@@ -50,4 +50,4 @@ def stated_periods(settings: Settings) -> set[str]:
     values = msgspec.structs.asdict(settings.retention)
     defaults = msgspec.structs.asdict(Retention())
     changed = {name for name in values if values[name] != defaults[name]}
-    return changed.union(settings.retention._stated() or ())
+    return changed.union(settings.retention.stated() or ())

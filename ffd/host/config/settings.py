@@ -80,7 +80,7 @@ class DaemonSettings(Group, frozen=True, kw_only=True):
                 expected = "an IP address or a network such as 10.0.0.0/8"
                 raise ValueError(f"trusted_proxies: expected {expected}, got {_format_value(network)}") from None
 
-    def _web_url(self) -> str:
+    def web_url(self) -> str:
         """Return the base URL for links to the web interface, or "" if there should be none."""
         return self.public_url if self.web else ""
 
@@ -99,9 +99,9 @@ class Retention(Group, frozen=True, kw_only=True, dict=True):
     failure_ms: int = 0  # applies to failed and cancelled workflows
     audit_ms: int = 365 * 86_400_000  # applies to the entries of the audit log
 
-    def _stated(self) -> frozenset[str] | None:
+    def stated(self) -> frozenset[str] | None:
         """Return the settings that the file states, even if they equal the default, or None if there is no file."""
-        return vars(self).get("stated")
+        return vars(self).get("stated_names")
 
 
 class LocalSettings(Group, frozen=True, kw_only=True):
@@ -149,7 +149,7 @@ class Settings(Group, frozen=True, kw_only=True):
     plugins: dict[str, Any] = {}
     idle_gpus: _IdleGpus = _IdleGpus()
 
-    def _is_shared(self) -> bool:
+    def is_shared(self) -> bool:
         """Return whether other users can call the daemon, with static tokens or single sign-on."""
         return bool(self.daemon.tokens_file or ("oidc" in self.plugins and self.plugins["oidc"].issuers))
 
@@ -250,7 +250,7 @@ def build(tables: dict[str, Any], origin: str) -> Settings:
     errors += [f"[{key}]: {_unknown_key_message('table', key, known)}" for key in tables if key not in groups]
     if errors:
         raise Refusal("\n".join(f"{origin}: {message}" for message in errors), field=origin)
-    vars(groups["retention"])["stated"] = frozenset(tables.get("retention", ()))
+    vars(groups["retention"])["stated_names"] = frozenset(tables.get("retention", ()))
     plugins = {name: groups.pop(name) for name in declared if name in groups}
     return Settings(**groups, plugins=plugins)
 

@@ -114,10 +114,12 @@ class SupportsClusterEvents(Protocol):
 class SupportsEventSearch(Protocol):
     """A store that finds some of a workflow's events without decoding the others."""
 
-    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[ports.StoryEntry]:
+    async def read_event_log_backwards(
+        self, before: tuple[int, int], workflow: int, limit: int
+    ) -> list[ports.StoryEntry]:
         """Return the workflow's entries that start before a position, newest first."""
 
-    async def search_story(
+    async def search_event_log(
         self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
     ) -> list[ports.StoryEntry]:
         """Do the work of `read_story`, but skip the entries whose encoded events contain none of `markers`."""
@@ -295,12 +297,12 @@ async def read_meta(store: Store, start: str, end: str, limit: int, reverse: boo
     return sorted(((name, row) for name, row in meta.items() if row and start <= name < end), reverse=reverse)[:limit]
 
 
-async def read_story_backwards(
+async def read_event_log_backwards(
     store: ports.WorkflowHistory, before: tuple[int, int], workflow: int, limit: int
 ) -> list[ports.StoryEntry]:
     """Read a workflow's entries newest first (see `SupportsEventSearch`). By default, read all and keep the last."""
     if supports(store, SupportsEventSearch):
-        return await store.read_story_backwards(before, workflow, limit)
+        return await store.read_event_log_backwards(before, workflow, limit)
     last: deque[ports.StoryEntry] = deque(maxlen=limit)
     after = (0, 0)
     while after < before and (entries := await store.read_story(after, workflow)):
@@ -309,12 +311,12 @@ async def read_story_backwards(
     return list(reversed(last))
 
 
-async def search_story(
+async def search_event_log(
     store: ports.WorkflowHistory, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
 ) -> list[ports.StoryEntry]:
     """Read a workflow's entries that may contain one of `markers` (see `SupportsEventSearch`). By default, all may."""
     if supports(store, SupportsEventSearch):
-        return await store.search_story(after, workflow, limit, markers)
+        return await store.search_event_log(after, workflow, limit, markers)
     return await store.read_story(after, workflow, limit)
 
 

@@ -90,11 +90,11 @@ class BlobColdLogs:
 
         await for_each(remove, workflows, DELETERS_COUNT)
 
-    async def _databases(self) -> set[str]:
+    async def list_databases(self) -> set[str]:
         """Return the IDs of the databases that have logs in this store."""
         return {blob.key.split("/")[1] async for blob in self.blobs.list("logs/") if SEGMENT_KEY.search(blob.key)}
 
-    async def _last_writes(self, database: str) -> dict[int, int]:
+    async def last_writes(self, database: str) -> dict[int, int]:
         """Return the workflows that have a segment, each with the time of its newest output."""
         found: dict[int, int] = {}
         async for blob in self.blobs.list(f"logs/{database}/"):

@@ -104,11 +104,11 @@ class ClickHouseColdLogs:
         where = "database_id = {database:String} AND workflow_id IN {workflows:Array(UInt64)}"
         await self._delete(where, {"database": database, "workflows": list(workflows)})
 
-    async def _databases(self) -> set[str]:
+    async def list_databases(self) -> set[str]:
         """Return the IDs of the databases that have logs in this store."""
         return {database for (database,) in await self._select("DISTINCT database_id", "1", {})}
 
-    async def _last_writes(self, database: str) -> dict[int, int]:
+    async def last_writes(self, database: str) -> dict[int, int]:
         """Return the workflows that have a segment, each with the time of its newest output."""
         where = "database_id = {database:String} GROUP BY workflow_id"
         return dict(map(tuple, await self._select("workflow_id, max(before_at_ms)", where, {"database": database})))

@@ -53,7 +53,7 @@ class HttpEndpoint:
         self._headers |= {name.lower(): value for name, value in settings.headers.items()}
         self._proxy_url: str | None = None
         self._tunnel_headers: dict[str, str] = {}
-        if proxy := settings._proxy_server:
+        if proxy := settings.proxy_server:
             self._proxy_url = proxy.origin
             # With TLS, the proxy reads only the request that opens the tunnel, and the server reads all the others.
             read_by_proxy = self._tunnel_headers if settings.uses_tls else self._headers

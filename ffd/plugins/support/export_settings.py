@@ -93,7 +93,7 @@ class SinkSettings(msgspec.Struct, frozen=True, kw_only=True):
         return parse_url(self.url, KINDS[self.kind].schemes if self.kind in KINDS else ())
 
     @property
-    def _proxy_server(self) -> ServerUrl | None:
+    def proxy_server(self) -> ServerUrl | None:
         return parse_url(self.proxy, ("http",)) if self.proxy else None
 
     @property
@@ -101,7 +101,7 @@ class SinkSettings(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the URL of a built-in kind of sink asks for TLS."""
         return self.server.scheme in KINDS[self.kind].schemes[1:]
 
-    def _address_of(self, user: str, verified_email: str) -> str:
+    def address_of(self, user: str, verified_email: str) -> str:
         """Return the address for a user's notices, or "". A name from single sign-on has a colon, so it makes none."""
         address = self.addresses.get(user) or verified_email or f"{user}@{self.domain}"
         return address if MAIL_ADDRESS.fullmatch(address) else ""
@@ -113,7 +113,7 @@ class SinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     def secrets(self) -> list[str]:
         """Return the strings that must not appear in messages."""
         words = [word for value in self.headers.values() for word in value.split()[-1:]]  # without `Bearer`
-        proxy_secrets = self._proxy_server.secrets() if self._proxy_server else []
+        proxy_secrets = self.proxy_server.secrets() if self.proxy_server else []
         return [*(self.server.secrets() if self.url else ()), *self.key.split(), *words, *proxy_secrets]
 
     def _general_problems(self) -> Iterator[str]:
@@ -142,7 +142,7 @@ class SinkSettings(msgspec.Struct, frozen=True, kw_only=True):
         if not are_keys_valid:
             yield f"key: expected whsec_ and {MIN_KEY_BYTES} or more bytes in base64; use `openssl rand -base64 32`"
         try:
-            proxy = self._proxy_server
+            proxy = self.proxy_server
         except ValueError as error:
             yield f"proxy: {error}"
         else:

@@ -72,7 +72,7 @@ def _upload_each(values: Sequence[Any], are_pickled: bool, directory: str, label
     from ffd.sdk.blob_store.client import BlobClient
     from ffd.sdk.blob_store.transfer import upload, uri_of
 
-    client = BlobClient._for_program()
+    client = BlobClient.for_program()
     elements: list[dict[str, Any]] = []
     noticed_s = time.monotonic()
 

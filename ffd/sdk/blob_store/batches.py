@@ -125,7 +125,7 @@ class Batches:
     @contextmanager
     def _connected(self) -> Iterator[None]:
         try:
-            with self._client._keeping_connections():
+            with self._client.keeping_connections():
                 yield
         finally:
             self._bucket.close()
@@ -141,7 +141,7 @@ class Batches:
         return {} if self._is_paused else self._ask("blob-downloads", {"digests": digests})
 
     def _ask(self, route: str, body: dict[str, Any]) -> dict[str, Url]:
-        return dict(self._client._post(f"/api/v1/{route}", body, "blobs"))
+        return dict(self._client.post(f"/api/v1/{route}", body, "blobs"))
 
     # -------------------------------------------------------------------------------------------------------- one blob
 
@@ -159,7 +159,7 @@ class Batches:
                 break
             if not problem:
                 self._worked.add("PUT")
-                self._client._count_sent(upload.size)
+                self._client.count_sent(upload.size)
                 return upload
             if hashlib.sha256(data).hexdigest() != upload.digest:
                 raise changed_error(upload.path)
@@ -169,7 +169,7 @@ class Batches:
         if url is not None:
             with self._through_daemon:
                 try:
-                    self._client._put_as(upload.digest, upload.read())
+                    self._client.put_as(upload.digest, upload.read())
                 except Refusal as error:
                     raise changed_error(upload.path) if error.field == "digest" else error from None
         return upload
@@ -188,7 +188,7 @@ class Batches:
             self._note_failure("GET", url, problem, failures)
             url = self._sign_downloads([digest]).get(digest, NO_URL)
         with self._through_daemon:
-            data = self._client._get(digest, {"redirect": "false"})
+            data = self._client.get_with_query(digest, {"redirect": "false"})
         if doubt and "GET" not in self._worked:  # The blob is intact, so another server has the bucket's name here.
             self._pause(url, doubt)
         return data

@@ -60,7 +60,7 @@ class BlobClient:
         self.project = project
         self.sent_bytes = 0
         home = address if "://" in address or address.startswith("unix:") else f"grpc://{address}"
-        self._retries = BlockingRetries(home, patience_s, repair_s=0.0, has_connected=False)
+        self.retries = BlockingRetries(home, patience_s, repair_s=0.0, has_connected=False)
         self._renew: Callable[[str], bool] = lambda rejected: False  # returns whether there is another token to try
         if isinstance(token, str):
             from ffd._portable.credentials import TokenSource
@@ -74,9 +74,9 @@ class BlobClient:
         self._uploads = UploadWindow(DAEMON_COUNT, SILENCE_S)
         self._keepers_count = 0
         self._notice_ms = 0  # how often a request says that it still waits; 0 for never
-        self._pause_after: Callable[[Refusal], bool] = lambda refusal: False  # returns whether to try again
-        self._retries_when_full = True  # otherwise, `_pause_after` decides at once
-        self._batches = Batches(self, allows_plaintext=not is_tls(home))
+        self.pause_after: Callable[[Refusal], bool] = lambda refusal: False  # returns whether to try again
+        self.retries_when_full = True  # otherwise, `pause_after` decides at once
+        self.batches = Batches(self, allows_plaintext=not is_tls(home))
 
     @classmethod
     def for_task(cls) -> BlobClient:
@@ -85,12 +85,12 @@ class BlobClient:
         if not env.connected:
             raise Refusal("this task cannot transfer blobs, because it has no daemon address and token")
         client = cls(env.address, lambda: content_of(env.token_path) or env.token, env.project, math.inf)
-        client._retries.has_connected, client._retries.repair_s = True, env.deadline_s
-        client._batches.allows_plaintext = True  # A task is in the network for which the operator chose the endpoint.
+        client.retries.has_connected, client.retries.repair_s = True, env.deadline_s
+        client.batches.allows_plaintext = True  # A task is in the network for which the operator chose the endpoint.
         return client
 
     @classmethod
-    def _for_program(cls) -> BlobClient:
+    def for_program(cls) -> BlobClient:
         """Create a task's client for a transfer that blocks its program, and so counts for no progress timeout.
 
         The task wrapper must not use it, because a transfer beside the program would hide that the program hangs.
@@ -114,28 +114,28 @@ class BlobClient:
             raise Refusal(message, code="limit")
         digest = hashlib.sha256(data).hexdigest()
         if not is_manifest and len(data) >= MIN_DIRECT_BYTES:
-            list(self._batches.upload([Upload(digest, len(data), lambda: data, f"blob {digest}")]))
+            list(self.batches.upload([Upload(digest, len(data), lambda: data, f"blob {digest}")]))
         elif is_manifest or not self.has(digest):
-            self._put_as(digest, data, is_manifest)
+            self.put_as(digest, data, is_manifest)
         return digest
 
-    def _put_as(self, digest: str, data: bytes, is_manifest: bool = False) -> None:
+    def put_as(self, digest: str, data: bytes, is_manifest: bool = False) -> None:
         self._request("PUT", _route(digest), {"manifest": "true"} if is_manifest else {}, data)
-        self._count_sent(len(data))
+        self.count_sent(len(data))
 
-    def _count_sent(self, size: int) -> None:
+    def count_sent(self, size: int) -> None:
         with self._lock:
             self.sent_bytes += size
 
-    def _discard(self, digest: str, key: str) -> None:
+    def discard(self, digest: str, key: str) -> None:
         """Delete a temporary blob (see `_runner.artifacts.gang_store`)."""
         self._request("DELETE", _route(digest), {"key": key})
 
     def get(self, digest: str) -> bytes:
         """Download a blob and verify its digest."""
-        return self._get(digest, {})
+        return self.get_with_query(digest, {})
 
-    def _get(self, digest: str, query: Mapping[str, str]) -> bytes:
+    def get_with_query(self, digest: str, query: Mapping[str, str]) -> bytes:
         for _ in range(2):  # the first copy may have been damaged in transit
             data = self._request("GET", _route(digest), query).body
             if hashlib.sha256(data).hexdigest() == digest:
@@ -151,7 +151,7 @@ class BlobClient:
         """Return the body of another GET route, with the same retries as for a blob."""
         return self._request("GET", route, query).body
 
-    def _post(self, route: str, body: Mapping[str, Any], field: str) -> Any:
+    def post(self, route: str, body: Mapping[str, Any], field: str) -> Any:
         """Send JSON, and return a field of the response."""
 
         def attempt(target: Target) -> Any:
@@ -164,7 +164,7 @@ class BlobClient:
         return self._run(attempt)
 
     @contextmanager
-    def _keeping_connections(self) -> Iterator[None]:
+    def keeping_connections(self) -> Iterator[None]:
         """Reuse connections to the daemon during the block. None stays open while a task computes."""
         with self._lock:
             self._keepers_count += 1
@@ -183,9 +183,9 @@ class BlobClient:
         while True:
             try:
                 with waiting_notices(self._notice_ms):
-                    return self._retries.run(request)
+                    return self.retries.run(request)
             except Refusal as refusal:
-                if not self._pause_after(refusal):
+                if not self.pause_after(refusal):
                     raise
 
     def _try(self, target: Target, method: str, route: str, query: Mapping[str, str], body: bytes | None) -> _Response:
@@ -196,7 +196,7 @@ class BlobClient:
         if method == "HEAD" and response.status not in (200, 404):  # only a GET response has the error's details
             response = self._ask_daemon(target, "GET", f"{path}&redirect=false", None)
         if (method, response.status) == ("GET", 307) and may_redirect:
-            if (data := self._batches.follow(response.location)) is not None:
+            if (data := self.batches.follow(response.location)) is not None:
                 return _Response(200, data, "")
             self._may_redirect = False  # a network policy may keep tasks away from the object store
             return self._try(target, method, route, query, body)
@@ -214,7 +214,7 @@ class BlobClient:
         request = partial(self._connections.request, target.address, method, path, body, headers)
         is_large = body is not None and len(body) >= MIN_DIRECT_BYTES
         try:
-            with self._keeping_connections():
+            with self.keeping_connections():
                 status, data, fields = self._uploads.send(request) if is_large else request(SILENCE_S)
         except UploadTimeout as error:
             raise target.left(str(error)) from None
@@ -225,7 +225,7 @@ class BlobClient:
             raise target.left("cannot be reached: the server responded with a web page")
         if response.status == 200 and (method == "PUT" or not (response.body or response.content_type)):
             raise target.left(f"cannot be reached: the response is not the daemon's; {PROXY_HINT}")
-        self._retries.has_connected = True
+        self.retries.has_connected = True
         is_rejected = response.status == 401 or (response.status == 429 and b'"unauthenticated"' in response.body)
         if is_rejected and may_renew and self._renew(token):
             return self._ask_daemon(target, method, path, body, may_renew=False)
@@ -238,7 +238,7 @@ class BlobClient:
             if hint in ("", PROXY_HINT):
                 hint = f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
             return Refusal(message, code="limit", hint=hint, field=problem["field"])
-        if code == "storage_full" and not self._retries_when_full:
+        if code == "storage_full" and not self.retries_when_full:
             return Refusal(message, code=code, hint=hint)
         if code in NEEDS_REPAIR:
             return Unavailable(message, code=code, hint=hint)

@@ -152,7 +152,7 @@ def upload_entries(
 
 def store_chunks(client: Blobs, sources: Iterable[tuple[bytes, Callable[[], bytes], str]]) -> Iterator[Chunk]:
     """Store chunks in order. Each comes with a function that reads it again, and the path of one of its files."""
-    batches: Batches | None = getattr(client, "_batches", None)
+    batches: Batches | None = getattr(client, "batches", None)
     if batches is None:
         return in_parallel(lambda source: Chunk(client.put(source[0]), len(source[0])), sources)
     uploads = (Upload(hashlib.sha256(data).hexdigest(), len(data), read, path) for data, read, path in sources)
@@ -337,7 +337,7 @@ def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[in
         return chunk.size
 
     done, digests = 0, [chunk.digest for chunk in manifest.chunks]
-    batches: Batches | None = getattr(client, "_batches", None)
+    batches: Batches | None = getattr(client, "batches", None)
     if batches is None:
         sizes = in_parallel(lambda index: fetch(index, partial(client.get, digests[index])), range(len(digests)))
     else:

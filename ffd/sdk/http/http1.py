@@ -23,37 +23,33 @@ SILENCE_S = 60.0  # read timeout for event streams; the daemon sends a keepalive
 JSON_TYPE = "application/json"
 
 
-class BadAnswer(Exception):
+class BadResponse(Exception):
     """Raised when a response is not valid HTTP/1.1, which usually means that the server is not an ffd daemon."""
 
 
-class Answer(NamedTuple):
-    """A complete HTTP response."""
+class Response(NamedTuple):
+    """A complete HTTP response. The names of the headers are in lower case."""
 
     status: int
     body: bytes
+    headers: Mapping[str, str]
 
     @property
-    def _retry_after(self) -> str:
-        """Return the Retry-After header, or "". It is not a field, because callers may unpack the tuple."""
-        return str(getattr(self, "headers", {}).get("retry-after", ""))
+    def retry_after(self) -> str:
+        """Return the Retry-After header, or an empty string."""
+        return self.headers.get("retry-after", "")
 
     @property
-    def _notes(self) -> list[str]:
+    def notes(self) -> list[str]:
         """Return the daemon's notes, which `protocol.notes` describes."""
-        header = getattr(self, "headers", {}).get("ffd-note", "")
-        return [unquote(note) for note in header.split(",") if note]
+        return [unquote(note) for note in self.headers.get("ffd-note", "").split(",") if note]
 
-    def _json(self, fields: tuple[str, ...] = ()) -> Any:
-        """Decode a successful response as `parse_success` does, or raise `BadAnswer`."""
+    def json(self, fields: tuple[str, ...] = ()) -> Any:
+        """Decode a successful response as `parse_success` does, or raise `BadResponse`."""
         try:
             return parse_success(self.status, self.body, fields)
         except ValueError as error:
-            raise BadAnswer(str(error)) from None
-
-
-class _AnswerWithHeaders(Answer):
-    headers: Mapping[str, str]
+            raise BadResponse(str(error)) from None
 
 
 class Event(NamedTuple):
@@ -73,20 +69,20 @@ class Event(NamedTuple):
 class Http:
     """An HTTP client with a connection pool for one daemon address.
 
-    Requests can raise `OSError`, `EOFError`, `BadAnswer` and `asyncio.TimeoutError`. Cancelling a request closes its
+    Requests can raise `OSError`, `EOFError`, `BadResponse` and `asyncio.TimeoutError`. Cancelling a request closes its
     connection, so the daemon can detect the cancellation.
     """
 
     def __init__(self, address: str, token: str) -> None:
         self._address = address
         self.token = token
-        self._connect_s: float | None = None
+        self.connect_s: float | None = None
         self._idle: list[_Connection] = []
         self._in_flight: set[_Connection] = set()
 
     async def ask(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
-    ) -> Answer:
+    ) -> Response:
         """Send a request and return the complete response.
 
         The request must be idempotent, because it is sent again if the server has closed a pooled connection.
@@ -105,10 +101,10 @@ class Http:
                 self._release(connection)
             return response
 
-    async def events(self, path: str, headers: Mapping[str, str] | None = None) -> AsyncIterator[Event | Answer]:
+    async def events(self, path: str, headers: Mapping[str, str] | None = None) -> AsyncIterator[Event | Response]:
         """Yield server-sent events until the stream ends.
 
-        If the response is not an event stream, e.g. because of an error, yield that response as a single `Answer`.
+        If the response is not an event stream, e.g. because of an error, yield that response as a single `Response`.
         """
         request = self._encode_request("GET", path, None, {"Accept": "text/event-stream", **(headers or {})})
         connection = await self._open()
@@ -169,7 +165,7 @@ class Http:
             else:
                 connecting = async_tcp.connect(_Protocol, endpoint.host, endpoint.port, context)
             try:
-                transport, protocol = await (within(self._connect_s, connecting) if self._connect_s else connecting)
+                transport, protocol = await (within(self.connect_s, connecting) if self.connect_s else connecting)
             except asyncio.TimeoutError:
                 raise OSError(tcp.TIMED_OUT) from None
         connection = _Connection(protocol.reader, transport)
@@ -217,27 +213,25 @@ class _Connection:
         try:
             head = await self._reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
-            raise BadAnswer("the server's response headers are too large") from None
+            raise BadResponse("the server's response headers are too large") from None
         except asyncio.IncompleteReadError as error:
             if error.partial:
-                raise BadAnswer("the server's response is not valid HTTP/1.1") from None
+                raise BadResponse("the server's response is not valid HTTP/1.1") from None
             raise
         self.has_answered = True
         status_line, *lines = head.decode("latin-1").rstrip().split("\r\n")
         version, _, rest = status_line.partition(" ")
         if version not in ("HTTP/1.1", "HTTP/1.0") or not rest[:3].isdigit():
-            raise BadAnswer("the server's response is not valid HTTP/1.1")
+            raise BadResponse("the server's response is not valid HTTP/1.1")
         pairs = (line.partition(":") for line in lines)
         self.headers = {name.strip().lower(): value.strip() for name, _, value in pairs}
         if version == "HTTP/1.0":  # as some proxies send; the body may then end with the connection
             self.headers["connection"] = "close"
         return int(rest[:3])
 
-    async def answer(self, status: int) -> Answer:
+    async def answer(self, status: int) -> Response:
         """Read the rest of the response."""
-        answer = _AnswerWithHeaders(status, await self.body())
-        answer.headers = self.headers
-        return answer
+        return Response(status, await self.body(), self.headers)
 
     async def body(self) -> bytes:
         return b"".join([chunk async for chunk in self.pieces()])
@@ -259,7 +253,7 @@ class _Connection:
         try:
             return int((await self._reader.readline()).partition(b";")[0] or b"0", 16)
         except ValueError:
-            raise BadAnswer("the server's response is not valid HTTP/1.1") from None
+            raise BadResponse("the server's response is not valid HTTP/1.1") from None
 
     @property
     def _will_close(self) -> bool:

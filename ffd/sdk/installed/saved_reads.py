@@ -66,7 +66,7 @@ class SavedCalls(Calls):
     """A client that reads from the daemon or from a reader. `live` sends the requests that change something."""
 
     def __init__(self, live: Calls, config: Config) -> None:
-        super().__init__(live.address, live._token, live.project)
+        super().__init__(live.address, live.token, live.project)
         self._config = self._own_config = config
         self._live = live
         self._reached = True  # If the daemon exits during a request, the next try goes to the reader.
@@ -87,7 +87,7 @@ class SavedCalls(Calls):
                 yield event
 
     def blobs(self, project: str) -> BlobClient:
-        return BlobClient(self._current_address(), self._token, project)
+        return BlobClient(self._current_address(), self.token, project)
 
     async def _open_for(self, stream: tuple[str, dict[str, Any]] | None) -> Http:
         address = self.address

@@ -82,7 +82,7 @@ class PointBuffer:
         if self._sealed and self._sealed[0] is batch:
             self._sealed_bytes -= len(self._sealed.popleft())
 
-    def _set_restart(self, restart: int) -> None:
+    def set_restart(self, restart: int) -> None:
         """Give the following points a new `restart` number."""
         if self._steps:
             self._seal()

@@ -30,7 +30,7 @@ class StoredInput(dict[str, Any]):
         from ffd.sdk.blob_store.client import BlobClient
         from ffd.sdk.blob_store.transfer import download, parse_uri
 
-        client, digest = BlobClient._for_program(), parse_uri(self["uri"])[1]
+        client, digest = BlobClient.for_program(), parse_uri(self["uri"])[1]
         path = os.path.join(read_env().spool_dir, ".inputs", digest)
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
         with open(f"{path}.lock", "wb") as lock:

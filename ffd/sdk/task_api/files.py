@@ -99,7 +99,7 @@ class OutputFile:
         """Write a JSON object to the file, which must be empty. Raise `Refusal` if the write or sync fails."""
         self._write(text.encode() + b"\n")
 
-    def _note_discarded(self, name: str, reason: str) -> None:
+    def note_discarded(self, name: str, reason: str) -> None:
         """Tell the daemon why the output `name` has no value, unless the file has no space for that."""
         from ffd._portable.report_lines import DiscardedOutput
 
@@ -108,7 +108,7 @@ class OutputFile:
             text = "the task's log says why"
         self._write_record(DiscardedOutput(name, text).line())
 
-    def _note_nulls(self, name: str) -> None:
+    def note_nulls(self, name: str) -> None:
         """Tell the daemon that NaN or infinity in the output `name` became null, unless the file has no space."""
         from ffd._portable.report_lines import UNKNOWN, TaskWarning
 

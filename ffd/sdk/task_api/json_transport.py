@@ -13,7 +13,7 @@ from typing import Any
 from ffd._portable.work_queue import TakenValue
 from ffd.errors import FfdError, Unavailable
 from ffd.sdk.errors import NotYet
-from ffd.sdk.http.http1 import Answer, BadAnswer, Http
+from ffd.sdk.http.http1 import BadResponse, Http, Response
 from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited
 from ffd.sdk.reporting.report_schedule import Pace
@@ -109,12 +109,12 @@ class JsonTransport:
         try:
             response = await within(timeout_s, http.ask(method, path, body, headers))
             if response.status < 300:
-                return response._json(fields)
+                return response.json(fields)
         except asyncio.TimeoutError:
             self._check_current(http)
             self._disconnect()
             raise self._target.left("did not answer in time", code="deadline") from None
-        except (OSError, EOFError, BadAnswer) as error:
+        except (OSError, EOFError, BadResponse) as error:
             self._check_current(http)
             self._disconnect()
             reason = "the server closed the connection" if isinstance(error, EOFError) else error
@@ -127,7 +127,7 @@ class JsonTransport:
         if http is not self._http:
             raise Unavailable(f"the connection to the daemon at {self._target.home} was lost") from None
 
-    def _handle_error_response(self, response: Answer) -> FfdError:
+    def _handle_error_response(self, response: Response) -> FfdError:
         error = error_of(self._target, read_problem(response), response.status < 500)
         if isinstance(error, Unavailable) and not isinstance(error, RateLimited):
             self._disconnect()
@@ -139,9 +139,9 @@ class JsonTransport:
             http.cut()
 
 
-def read_problem(answer: Answer) -> Mapping[str, Any]:
+def read_problem(answer: Response) -> Mapping[str, Any]:
     """Parse the RFC 9457 problem details of an error response, using generic defaults for missing fields."""
-    return parse_problem(answer.status, answer.body, answer._retry_after)
+    return parse_problem(answer.status, answer.body, answer.retry_after)
 
 
 def _encode_json(value: Any) -> str:

@@ -30,7 +30,7 @@ class CheckpointSaver:
 
     def _schedule(self, attempt: AttemptId, began_at_ms: int, ends_at_ms: int) -> None:
         current = self._world.state.current(attempt)
-        if current is None or not current[1].vertex.spec._lists_checkpoints:
+        if current is None or not current[1].vertex.spec.lists_checkpoints:
             return
         live, saved = current[0], current[1].row.checkpoints
         times = [each.saved_at_ms for each in saved[-PACE_COUNT:]]

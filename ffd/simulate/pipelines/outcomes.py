@@ -71,6 +71,6 @@ class Outcomes:
         rows = [live.row for live in self._world.state.workflows.values()]
         if suspended := [row.handle for row in rows if row.state == "suspended"]:
             notes.append(f"assumed to stay suspended: {some(suspended)}")
-        if stranded := [row.handle for row in rows if row._awaited and row._awaited.state != "running"]:
+        if stranded := [row.handle for row in rows if row.awaited and row.awaited.state != "running"]:
             notes.append(f"not started, because the run in `after` did not succeed: {some(stranded)}")
         return notes

@@ -239,7 +239,7 @@ class Logs(Pager):
         if cause is None or cause.rank < 0:
             return None
         failed_item = cause.item if cause.item >= 0 else item
-        return refs.Target(ref, cause.task or task, failed_item, cause.attempt, cause._log_rank)
+        return refs.Target(ref, cause.task or task, failed_item, cause.attempt, cause.log_rank)
 
     async def _first_failure(self) -> None:
         try:

@@ -116,7 +116,7 @@ class LogPreview(Preview):
 
     async def load(self, client: Client, run: RunPage) -> None:
         item = max(run.item, 0)
-        rank = run.cause._log_rank if run.cause and (run.cause.task, run.cause.item) == (run.task, item) else -1
+        rank = run.cause.log_rank if run.cause and (run.cause.task, run.cause.item) == (run.task, item) else -1
         if rank < 0:
             pages = await client.items(str(run.id), run.task, after=item - 1, limit=1)
             rank = lead_ranks(pages[0].roles if pages else ())[0]

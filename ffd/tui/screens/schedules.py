@@ -51,7 +51,7 @@ SCHEDULES = Listing(
     (
         Column("SCHEDULE", lambda page, now: page.name, 8, 24, is_name=True),
         Column("PROJECT", lambda page, now: page.project, 7, 20, is_name=True),
-        Column("CRON", lambda page, now: page.timetable._text, 11, 20, worth=6),
+        Column("CRON", lambda page, now: page.timetable.text, 11, 20, worth=6),
         Column("TIME ZONE", lambda page, now: page.timetable.timezone, 9, 20, worth=3),
         Column("NEXT", _next, 6, 10, by=lambda page, now: page.next_at_ms),
         Column("OWNER", lambda page, now: _owner(page), 5, 16, worth=5),

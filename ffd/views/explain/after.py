@@ -26,7 +26,7 @@ def retry_action(awaited: AwaitedRun) -> str:
 
 def release_command(row: Workflow, dropped: Container[int]) -> str:
     """Return the command that stops waiting for the runs with the IDs `dropped`, but not for the other runs."""
-    others = [run for run in row._after_runs if run.workflow not in dropped]
+    others = [run for run in row.after_runs if run.workflow not in dropped]
     handles = [run.handle for run in others] if any(run.is_pending for run in others) else []
     return f"ffd set {row.handle} after={','.join(handles)}"
 
@@ -40,7 +40,7 @@ def explain_wait(row: Workflow, awaited: AwaitedRun, task: str) -> Explain:
     actions = [f"see that run: ffd why {awaited.handle}"]
     if awaited.state in ENDINGS:
         actions += [retry_action(awaited), f"stop waiting for it: {release_command(row, [awaited.workflow])}"]
-    pending = [run.handle for run in row._after_runs if run.is_pending]
+    pending = [run.handle for run in row.after_runs if run.is_pending]
     answer = AnswerPage(
         summary=summary,
         when=f"It starts when {some(pending)} {'has' if len(pending) == 1 else 'have'} succeeded.",

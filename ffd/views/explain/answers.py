@@ -111,7 +111,7 @@ def _with_cause(
 
 def _short_text(cause: Cause) -> str:
     """Return a summary of a cause whose message is too long. Only ffd's own cancellations give a reason."""
-    if cause._is_restart:
+    if cause.is_restart:
         return "a user restarted it"
     if cause.kind == "cancelled" and cause.reason == "user" and ": " in cause.message:
         return "ffd ended it automatically"
@@ -242,7 +242,7 @@ def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[s
         return []
     ref = _ref(live, name, cause.item if cause.item >= 0 else item)
     ref += f"#{cause.attempt}" if cause.attempt > 1 else ""
-    ref += f":{cause._log_rank}" if cause._log_rank >= 0 and live.dag.tasks[name].gang.replicas > 1 else ""
+    ref += f":{cause.log_rank}" if cause.log_rank >= 0 and live.dag.tasks[name].gang.replicas > 1 else ""
     return [f"read the full log: ffd logs {shell_ref(ref)}"]
 
 
@@ -383,7 +383,7 @@ def _paused_on_nan(live: LiveWorkflow) -> str:
         if not task.vertex.spec.pause_on_nan or task.vertex.spec.checkpoint is None:
             continue
         for number, item in enumerate(task.items):
-            if item.state in ("stopping", "ready") and item._attention_of("nan"):
+            if item.state in ("stopping", "ready") and item.attention_of("nan"):
                 return label(live, name, number)
     return ""
 
@@ -459,7 +459,7 @@ def active_answer(state: State, live: LiveWorkflow, task: str, number: int, now_
         when = "It should end in a moment."
         if item.state == "running" and item.live is not None:
             when = _running_time(state, attempt, now_ms - item.live.running_at_ms, now_ms)
-        elif word == "launching" and (awaited := state.path_claims._awaited(attempt)):
+        elif word == "launching" and (awaited := state.path_claims.awaited(attempt)):
             predicates = (f"is {awaited}", "is waiting for a path that a cancelled task still uses")
             when = "It starts when that task has stopped."
             answer = _answer(ref, predicates, when, ("nothing: it starts by itself",))

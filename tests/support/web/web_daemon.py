@@ -94,7 +94,7 @@ def running(tables=None, change=None, **daemon):
         }  # fmt: skip
         built = settings.build({"daemon": daemon, "telemetry": {"log_level": "error"}, **(tables or {})}, "test")
         with (
-            mock.patch.object(settings.Settings, "_is_shared", return_value=False),
+            mock.patch.object(settings.Settings, "is_shared", return_value=False),
             anyio.from_thread.start_blocking_portal() as portal,
             portal.wrap_async_context_manager(bootstrap.running(built, change)) as started,
         ):

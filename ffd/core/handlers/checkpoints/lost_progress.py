@@ -56,7 +56,7 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
 
     if item.attention and outcome == "succeeded":
         # Turn an alert about NaN values into a warning, so that it is cached together with the doubtful result.
-        nan_alert = item._attention_of("nan")
+        nan_alert = item.attention_of("nan")
         if nan_alert is not None:
             all_warnings[f"{NEEDS_ATTENTION}: nan"] = nan_alert.text
 

@@ -31,7 +31,7 @@ RELEASED = "the checkpoint was released before this task started over"
 def checkpoints_scanned(context: StepContext, report: reports.CheckpointsScanned) -> None:
     """Record what is new about the reported checkpoint, and release the checkpoints that are no longer needed."""
     current = context.state.current(report.attempt)
-    if current is None or not current[1].vertex.spec._lists_checkpoints:
+    if current is None or not current[1].vertex.spec.lists_checkpoints:
         context.answer(None)
         return
     live, producer, _, _ = current

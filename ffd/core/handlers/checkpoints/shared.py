@@ -122,7 +122,7 @@ def _awaited(state: State, row: Workflow) -> set[int]:
     found: set[int] = set()
     rows = [row]
     while rows:
-        for run in rows.pop()._after_runs:
+        for run in rows.pop().after_runs:
             if run.is_pending and run.workflow not in found:
                 found.add(run.workflow)
                 if run.workflow in state.workflows:

@@ -34,7 +34,7 @@ def _set_warning(context: StepContext, live: LiveWorkflow, producer: LiveTask, k
         return
     item = producer.items[0]
     attempt = AttemptId(live.row.id, producer.vertex.spec.name, 0, item.number)
-    has_warning = item._attention_of(kind) is not None
+    has_warning = item.attention_of(kind) is not None
     if text and not has_warning:
         context.emit(ev.AttentionNeeded(attempt, Attention(kind, text)))
     elif has_warning and not text:

@@ -57,7 +57,7 @@ def drain_now(context: StepContext, names: tuple[str, ...], command: Drain | Pla
         grace_ms = command.grace_ms
         if grace_ms is None:
             task = victim.live.dag.tasks[victim.attempt.task]
-            grace_ms = context._program_grace_ms(task)
+            grace_ms = context.program_grace_ms(task)
         context.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
 
 

@@ -117,7 +117,7 @@ def note_failure(context: StepContext, attempt_id: AttemptId, attempt: Attempt, 
     # If a work queue's worker failed on some values but finished others, its hardware works.
     if has_only_passed_over(live.tasks[attempt_id.task].items[attempt_id.item].worker, attempt, cause):
         return None
-    node = cause._failed_node
+    node = cause.failed_node
     if cause.kind not in ("error", "gpu-error") or node not in context.state.capacity.nodes:
         return None
     if not host_of(context.state.capacity, node) or not 0 <= cause.rank < len(attempt.places):

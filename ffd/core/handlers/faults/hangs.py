@@ -71,7 +71,7 @@ def _verdict(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Hang | N
 
     if hang is not None and hang.node and item.awaited:
         node, replica = item.awaited[-1]
-        has_just_hung = item.cause is not None and item.cause._awaited_node == node
+        has_just_hung = item.cause is not None and item.cause.awaited_node == node
         if has_just_hung and replica == hang.replica and node != hang.node:
             text = f"{hang.text}; it also hung on {node}, so check the program and its data"
             return replace(hang, kind="follows-rank", text=text)

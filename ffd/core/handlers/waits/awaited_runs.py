@@ -73,14 +73,14 @@ def _notify_waiters(context: StepContext, workflow: int, state: str) -> None:
         return
     updated: dict[AwaitedRun, AwaitedRun] = {}  # A sweep is ranked once, however many workflows wait for it.
     for row in [waiters[waiter].row for waiter in sorted(waiters)]:
-        run = next(each for each in row._after_runs if each.workflow == workflow)
+        run = next(each for each in row.after_runs if each.workflow == workflow)
         if run not in updated:
             updated[run] = with_directory(replace(run, state=state), context.state.workflows[workflow])
         _update(context, row, updated[run])
 
 
 def _update(context: StepContext, row: Workflow, run: AwaitedRun) -> None:
-    if run not in row._after_runs and row.state not in TERMINAL and not row.verdict:
+    if run not in row.after_runs and row.state not in TERMINAL and not row.verdict:
         context.emit(AwaitedRunChanged(row.id, run.handle, run.state, run))
 
 
@@ -101,14 +101,14 @@ def submission_warnings(live: LiveWorkflow) -> tuple[str, ...]:
         return ()
     warnings = []
     own_directory, _ = predict_directory(live)
-    for run in row._after_runs:
+    for run in row.after_runs:
         if run.state == "failed":
             warnings.append(f"{run.handle} did not succeed, so {row.handle} waits for `ffd retry {run.handle}`")
         elif run.state == "cancelled":  # Its own wait may prevent a retry.
             warnings.append(f"{run.handle} was cancelled, so {row.handle} keeps waiting; see `ffd why {row.handle}`")
         if not own_directory or run.directory != own_directory:
             warnings.append(_files_warning(live, run))
-    awaited = row._awaited
+    awaited = row.awaited
     if awaited is not None and row.base_dir and row.file_digests:
         warnings.append(f"tasks with `cache.files` are not cached, because {awaited.handle} may still change the files")
     return tuple(filter(None, warnings))

@@ -81,7 +81,7 @@ def _warning_for(tenant: Tenant) -> str:
 
 def _update_warning(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, warning: str) -> None:
     """Set or clear an item's warning. Only a run's first item announces it, so that a sweep does not flood a sink."""
-    old = item._attention_of("budget")
+    old = item.attention_of("budget")
     if not warning or not live.tasks[attempt.task].vertex_of(attempt.item).request.has_gpus:
         if old is not None:
             context.emit(ev.AttentionCleared(attempt, "budget"))

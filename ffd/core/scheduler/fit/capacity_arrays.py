@@ -96,7 +96,7 @@ class CapacityArrays:
         if self.rdma.size:
             self.rdma[indices] = [node_capacity.rdma_count for node_capacity in nodes]
         for label, counts in self.extended.items():
-            counts[indices] = [node_capacity._extended_fit_count(label) for node_capacity in nodes]
+            counts[indices] = [node_capacity.extended_fit_count(label) for node_capacity in nodes]
         self._copy_gpus(
             [
                 node_capacity

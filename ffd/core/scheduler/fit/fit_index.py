@@ -235,7 +235,7 @@ class FitIndex:
         vectors.sync()
         return vectors
 
-    def _max_replicas_per_node(self, request: Resources) -> int:
+    def max_replicas_per_node(self, request: Resources) -> int:
         """Return the most replicas of a request that any one empty node could host."""
         count = self._max_replicas.get(request)
         if count is None:

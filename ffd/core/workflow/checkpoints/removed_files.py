@@ -43,7 +43,7 @@ def refuse_if_awaited(row: Workflow, unfinished: Iterable[LiveWorkflow]) -> Refu
     names = [
         live.handle
         for live in unfinished
-        if any(row.id in (run.workflow, run.directory_owner) for run in live.row._after_runs)
+        if any(row.id in (run.workflow, run.directory_owner) for run in live.row.after_runs)
     ]
     if not names:
         return None

@@ -95,7 +95,7 @@ class PathClaims:
                         return _conflict_message(claim, other)
         return ""
 
-    def _awaited(self, attempt: AttemptId) -> str:
+    def awaited(self, attempt: AttemptId) -> str:
         """Say what a waiting attempt waits for, or return ""."""
         request = self.waiting.get(attempt)
         for location, claim in claims_of(request).items() if request else ():
@@ -202,7 +202,7 @@ def _location(launch: Launch, path: str) -> str:
 def artifact_path(launch: Launch, name: str) -> str:
     """Expand the variables in an artifact's path. Return "" if the path is private to the item or cannot be known."""
     known = {variable: f"${variable}" for variable in (*SAME_EVERYWHERE, "FFD_RUN_DIR")}
-    known |= {"PWD": _absolute(launch, "."), "FFD_CHECKPOINT_DIR": launch._expanded_checkpoint_path("$FFD_RUN_DIR")}
+    known |= {"PWD": _absolute(launch, "."), "FFD_CHECKPOINT_DIR": launch.expanded_checkpoint_path("$FFD_RUN_DIR")}
     known |= launch.env | launch.identity()
     parts = launch.split_variables(artifact_variable(name))
     if not all(known.get(variable) for variable in parts[1::2]):

@@ -47,7 +47,7 @@ def review_kept_results(
         text = f"{some(paths)} changed after {name} succeeded, and the retry keeps that result; {advice}"
         warnings.append(text)
         cache = task.vertex.spec.cache
-        if cache is None or not cache._replaces_snapshot:  # Otherwise, the task has declared what counts.
+        if cache is None or not cache.replaces_snapshot:  # Otherwise, the task has declared what counts.
             unconfirmed.append(name)
         if not rerun_scripts.issuperset(paths):
             doubts.append(new_doubt("kept_result", text, name))

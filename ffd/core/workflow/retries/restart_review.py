@@ -133,7 +133,7 @@ def _has_run(task: LiveTask) -> bool:
 
 def _uses_whole_snapshot(task: LiveTask) -> bool:
     spec = task.vertex.spec
-    return not (spec.is_workflow or spec.resolves_python or (spec.cache and spec.cache._replaces_snapshot))
+    return not (spec.is_workflow or spec.resolves_python or (spec.cache and spec.cache.replaces_snapshot))
 
 
 def _graph_changes(old: Dag, new: Dag) -> Iterator[str]:

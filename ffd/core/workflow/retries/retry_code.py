@@ -40,7 +40,7 @@ def kept_from_older_code(live: LiveWorkflow, dag: Dag, reset: Collection[str], i
         task = live.tasks.get(name)
         if task is None or name in reset or spec.is_workflow:
             continue
-        is_affected = is_new and not (spec.cache and spec.cache._replaces_snapshot)
+        is_affected = is_new and not (spec.cache and spec.cache.replaces_snapshot)
         if (is_affected or task.row.has_older_code) and (
             any(item.state == "succeeded" for item in task.items)
             or has_checkpoints(task, in_any_path=True)

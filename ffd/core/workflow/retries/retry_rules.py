@@ -51,7 +51,7 @@ def has_made_progress(item: Item, attempt: Attempt, now_ms: int) -> bool:
 
 
 def has_worked_long(item: Item, attempt: Attempt, now_ms: int) -> bool:
-    has_run_long = 0 < attempt.running_at_ms <= attempt._worked_until_ms(now_ms) - PROGRESS_MS
+    has_run_long = 0 < attempt.running_at_ms <= attempt.worked_until_ms(now_ms) - PROGRESS_MS
     return has_run_long and (item.checkpoint is None or attempt.saved_at_ms > 0)
 
 
@@ -124,7 +124,7 @@ def will_retry(
         if _is_presumed_to_save(task, item, attempt):
             return item.user_failures < UNWATCHED_RETRIES
         if retry.window_ms and left_ms is None:
-            return attempt._is_multi_node and item.user_failures < EARLY_GANG_RETRIES
+            return attempt.is_multi_node and item.user_failures < EARLY_GANG_RETRIES
         return is_in_window
     if is_in_window:
         return True

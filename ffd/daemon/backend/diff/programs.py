@@ -25,7 +25,7 @@ def compare_programs(report: Report, a: RunFacts, b: RunFacts) -> None:
 
 
 def _compare_awaited_runs(report: Report, a: RunFacts, b: RunFacts) -> None:
-    old, new = a.row._after_runs, b.row._after_runs
+    old, new = a.row.after_runs, b.row.after_runs
     if [run.workflow for run in old] != [run.workflow for run in new]:
         handles = [", ".join(run.handle for run in runs) for runs in (old, new)]
         report.differs("input", "after", *handles, note="the runs that each waited for")

@@ -75,7 +75,7 @@ class Replica(msgspec.Struct, eq=False):
         if self.kill_timer is not None:
             self.kill_timer.cancel()
         if is_first_stop:
-            self._write_stop_file(reason)
+            self.write_stop_file(reason)
 
         kill = partial(supervisor.signal, self.name, signal.SIGKILL)
         if grace_ms <= 0:
@@ -85,7 +85,7 @@ class Replica(msgspec.Struct, eq=False):
         if is_first_stop:
             supervisor.signal(self.name, signal.SIGTERM, grace_ms)
 
-    def _write_stop_file(self, reason: str) -> None:
+    def write_stop_file(self, reason: str) -> None:
         """Tell the task why it is being stopped by writing `reason` to its $FFD_STOP_FILE.
 
         On a full disk, an empty file still tells the task wrapper to wait for the program's processes.

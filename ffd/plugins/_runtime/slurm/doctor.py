@@ -54,7 +54,7 @@ async def check_cluster(settings: SlurmSettings, runtime_type: type[SlurmRuntime
         runtime.set_store(identity)
         try:
             await runtime.list()
-            pools = runtime._open_parts.allocations.health.pools()
+            pools = runtime.open_parts.allocations.health.pools()
             described = some(map(_describe, pools), MAX_POOLS_SHOWN)
             return [Finding("slurm pools", "ok", described), await _try_worker(runtime, pools[0])]
         except FfdError as error:
@@ -83,7 +83,7 @@ def _describe(pool: Pool) -> str:
 
 
 async def _try_worker(runtime: SlurmRuntime, pool: Pool) -> Finding:
-    allocations, _, listener = runtime._open_parts
+    allocations, _, listener = runtime.open_parts
     request = Resources(cpu_millis=1000)
     await runtime.demand((BatchWaiting(request, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
     with anyio.move_on_after(WAIT_S):

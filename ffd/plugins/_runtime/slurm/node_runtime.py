@@ -139,7 +139,7 @@ class NodeRuntime(LocalRuntime):
             tail_bytes=settings.tail_bytes,
             hide_unrequested_gpus=True,  # what a task sees must not depend on the job that it lands in
         )
-        self._root, self._directories = runs_dir, PlainDirectories(runs_dir)
+        self.root, self._directories = runs_dir, PlainDirectories(runs_dir)
         mounts = Path("/proc/mounts").read_text(errors="replace")
         shared_dir = f"{os.path.dirname(runs_dir)}/envs"
         envs_dir = inputs_dir = f"{node_dir}/envs"
@@ -198,13 +198,13 @@ class NodeRuntime(LocalRuntime):
         super()._report(report)
 
     def log_prefix(self, key: Key) -> str:
-        return replica_path(self._root, *key)
+        return replica_path(self.root, *key)
 
     def note_signalled(self, key: Key, reason: str) -> None:
         """Note that Slurm has sent SIGTERM to a replica, so that a stop does not send it again."""
         replica = self._replicas.get(name_of(key))
         if replica is not None and not replica.kill_at_s:
-            replica._write_stop_file(reason)
+            replica.write_stop_file(reason)
             replica.kill_at_s = math.inf
 
 

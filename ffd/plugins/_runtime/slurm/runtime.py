@@ -141,7 +141,7 @@ class SlurmRuntime:
         disk = Disk(logs, f"{self._state_dir}/runs", log_bytes)
         self._scripts = ScriptJobs(self._settings, self._task_settings, disk, self._report, self._spawn)
         self._marks = SlurmMarks(
-            f"{self._state_dir}/runs", lambda: [*self._open_parts.replicas.attempts(), *self._scripts.jobs]
+            f"{self._state_dir}/runs", lambda: [*self.open_parts.replicas.attempts(), *self._scripts.jobs]
         )
         self._store_id = self._store_dir = self._runs_dir = ""
         self._parts: Parts | None = None
@@ -161,7 +161,7 @@ class SlurmRuntime:
         self._store_dir = os.path.dirname(self._runs_dir)
 
     @property
-    def _open_parts(self) -> Parts:
+    def open_parts(self) -> Parts:
         assert self._parts is not None, "`list` must be called first"
         return self._parts
 
@@ -243,14 +243,14 @@ class SlurmRuntime:
         current_demand: Callable[[], tuple[Waiting, ...]],
         resting_nodes: Callable[[], Sequence[str]],
     ) -> None:
-        allocations, replicas, listener = self._open_parts
+        allocations, replicas, listener = self.open_parts
         allocations.current_demand = lambda: _for_allocations(current_demand())
         allocations.resting_nodes = resting_nodes
         replicas.is_tunnelled = task_address.startswith("unix:")
         listener.api_path = task_address.removeprefix("unix:") if replicas.is_tunnelled else ""
 
     async def demand(self, waiting: tuple[Waiting, ...]) -> None:
-        allocations = self._open_parts.allocations
+        allocations = self.open_parts.allocations
         allocations.demand = _for_allocations(waiting)
         self._on_prepared()
         if any(each.pool == SBATCH_POOL.name for each in waiting):
@@ -262,14 +262,14 @@ class SlurmRuntime:
 
     def _on_prepared(self) -> None:
         """Continue the launches and requests whose images are ready, and forget the images that no task waits for."""
-        allocations, replicas, _ = self._open_parts
+        allocations, replicas, _ = self.open_parts
         replicas.start_waiting()
         pending = {image for each in allocations.demand or () for image in each.images}
         self._preparations.keep_only(pending | replicas.awaited_images())
         allocations.wake()
 
     def batch_pools(self) -> BatchPoolsReported:
-        allocations = self._open_parts.allocations
+        allocations = self.open_parts.allocations
         note = "; ".join(filter(None, (self._preparations.note(), allocations.note())))
         self._pools = BatchPoolsReported(tuple(pool.offer for pool in allocations.health.pools()), note)
         return self._pools
@@ -296,7 +296,7 @@ class SlurmRuntime:
         """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""
         known, now_s = {node.name: node for node in self._nodes}, time.monotonic()
         nodes = self._scripts.nodes()
-        for job in self._open_parts.allocations.jobs.values():
+        for job in self.open_parts.allocations.jobs.values():
             is_whole = not job.is_starting(now_s) and all(w.ready_at_s or not w.is_alive for w in job.workers.values())
             for worker in job.workers.values():
                 node = worker.node(job.ends_at_ms)
@@ -333,7 +333,7 @@ class SlurmRuntime:
                 yield reports
 
     async def watch_use(self) -> AsyncIterator[Sequence[ReplicaSample]]:
-        listener = self._open_parts.listener
+        listener = self.open_parts.listener
         while True:
             await asyncio.sleep(SAMPLES_INTERVAL_S)
             samples, listener.samples = listener.samples, []
@@ -343,7 +343,7 @@ class SlurmRuntime:
     # -------------------------------------------------------------------------------------------------------- replicas
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
-        allocations, replicas, _ = self._open_parts
+        allocations, replicas, _ = self.open_parts
         # `replicas` has an attempt of either kind that was stopped before its launch.
         if order.is_sbatch and order.attempt not in replicas.attempts():
             self._scripts.launch(order, credentials)
@@ -366,26 +366,26 @@ class SlurmRuntime:
             job.stop()
             return
         try:
-            self._open_parts.replicas.stop(attempt, ranks, grace_ms, reason)
+            self.open_parts.replicas.stop(attempt, ranks, grace_ms, reason)
         except OSError as error:
             raise _unavailable(error) from None
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         try:
-            self._open_parts.replicas.forget(attempts)
+            self.open_parts.replicas.forget(attempts)
             self._scripts.forget(attempts)
         except OSError as error:
             raise _unavailable(error) from None
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        return self._open_parts.replicas.obstacles(workflow) | self._scripts.obstacles(workflow)
+        return self.open_parts.replicas.obstacles(workflow) | self._scripts.obstacles(workflow)
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
-        return any(worker.is_unheard for worker in self._open_parts.replicas.workers_of(attempt))
+        return any(worker.is_unheard for worker in self.open_parts.replicas.workers_of(attempt))
 
     async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:
         """Ping the workers. Return the present if one has just connected, so that its logs may lag, or else 0."""
-        workers = self._open_parts.replicas.workers_of(attempt)
+        workers = self.open_parts.replicas.workers_of(attempt)
         await asyncio.gather(*(worker.ping() for worker in workers))
         is_new = any(time.monotonic() - worker.connected_at_s < RECONNECT_S for worker in workers)
         return time.time_ns() // 1_000_000 if is_new else 0
@@ -393,14 +393,14 @@ class SlurmRuntime:
     @asynccontextmanager
     async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
         self._require_worker(attempt)
-        async with self._open_parts.listener.stream((attempt, rank), command, 0) as link:
-            worker = self._open_parts.replicas.worker_of((attempt, rank))
+        async with self.open_parts.listener.stream((attempt, rank), command, 0) as link:
+            worker = self.open_parts.replicas.worker_of((attempt, rank))
             yield RemoteProcess(link, worker.other_version if worker else "")
 
     @asynccontextmanager
     async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:
         self._require_worker(attempt)
-        async with self._open_parts.listener.stream((attempt, rank), None, port) as link:
+        async with self.open_parts.listener.stream((attempt, rank), None, port) as link:
             yield RemoteConnection(link)
 
     def _require_worker(self, attempt: AttemptId) -> None:
@@ -409,7 +409,7 @@ class SlurmRuntime:
             raise Refusal("ffd cannot enter the job of an `sbatch` task", code="unsupported", hint=hint)
 
     async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
-        if worker := self._open_parts.replicas.worker_of((attempt, rank)):
+        if worker := self.open_parts.replicas.worker_of((attempt, rank)):
             worker.send(protocol.AddNote((attempt, rank), text))
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[Sender]:
@@ -441,7 +441,7 @@ class SlurmRuntime:
     async def list(self) -> list[Found]:
         if self._parts is None:
             await self._open()
-        return self._open_parts.replicas.live() + self._scripts.live()
+        return self.open_parts.replicas.live() + self._scripts.live()
 
 
 def _for_allocations(demand: Sequence[Waiting]) -> list[BatchWaiting]:

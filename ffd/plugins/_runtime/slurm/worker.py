@@ -391,7 +391,7 @@ class Worker:
             return
         if 1000 * ran_s < (self._request.size.time_ms - replica.grace_ms - END_MARGIN_MS) / 2:
             return
-        if await asyncio.to_thread(has_saved_nothing, self._local._root, replica.launch, key[1], time.time() - ran_s):
+        if await asyncio.to_thread(has_saved_nothing, self._local.root, replica.launch, key[1], time.time() - ran_s):
             message = f"{interrupt.message}, and the task saved no checkpoint"
             replica.interrupt = replace(interrupt, message=message, reason="nothing-saved")
 

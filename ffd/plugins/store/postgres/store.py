@@ -484,11 +484,11 @@ class PostgresStore:
             rows = await self._read(schema.EVENT_LOG, *parameters)
         return (await self._decode_entries(rows, after))[:limit]
 
-    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
+    async def read_event_log_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
         rows = await self._read(schema.WORKFLOW_EVENT_LOG_BACKWARDS, *before, limit, workflow)
         return await self._decode_entries(rows, (0, 0))
 
-    async def search_story(
+    async def search_event_log(
         self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
     ) -> list[StoryEntry]:
         rows = await self._read(schema.WORKFLOW_EVENT_SEARCH, *after, limit + 1, workflow, list(markers))

@@ -61,7 +61,7 @@ def checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
     """
     path = launch.checkpoint_path
     if settings.run_claim:
-        path = launch._expanded_checkpoint_path(f"{RUN_DIR}/{launch.run_subdir}")
+        path = launch.expanded_checkpoint_path(f"{RUN_DIR}/{launch.run_subdir}")
     may_persist = volume_of(launch, f"/{launch.workdir.strip('/')}/{path}") or (launch.volumes and not launch.workdir)
     may_persist = may_persist and not starts_in_private_dir(launch)
     return path if path.startswith("/") or SCHEME.match(path) or may_persist or not settings.checkpoint_claim else ""

@@ -90,7 +90,7 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
     if checkpoint_storage.is_on_claim(settings, launch):
         name = "checkpoints" if launch.keeps_checkpoint else "run"  # A template's containers may mount it by name.
         yield name, mount_path, _claim(settings.checkpoint_claim), {"subPath": directory}
-        if original := launch._shell_setting("checkpoint_dir"):
+        if original := launch.shell_setting("checkpoint_dir"):
             options = {"subPath": original, "readOnly": True}
             yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
     elif checkpoint_storage.is_managed(settings, launch):
@@ -99,7 +99,7 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
         source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
         yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}
     if settings.run_claim:
-        run_path = f"{launch._shell_setting('run_workflow', attempt.workflow)}/run"
+        run_path = f"{launch.shell_setting('run_workflow', attempt.workflow)}/run"
         yield "run", RUN_DIR, _claim(settings.run_claim), {"subPath": run_path}
         if subdir := launch.run_subdir:  # The kubelet creates a missing `subPath`, so the image needs no shell.
             yield "run", f"{RUN_DIR}/{subdir}", _claim(settings.run_claim), {"subPath": f"{run_path}/{subdir}"}

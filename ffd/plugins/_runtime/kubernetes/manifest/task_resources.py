@@ -106,7 +106,7 @@ def _mounts_checkpoint_claim(task: Task) -> bool:
     """Return whether the task may use the managed checkpoint directory, and so must run where its claim can attach."""
     if task.checkpoint is None or task.checkpoint.is_in_run_dir:
         return False
-    path = task.checkpoint._launch_path(_literal_start(task.checkpoint.path))
+    path = task.checkpoint.launch_path(_literal_start(task.checkpoint.path))
     if path.startswith("/") or SCHEME.match(path):
         return False
     workdir = _literal_start(task.workdir)

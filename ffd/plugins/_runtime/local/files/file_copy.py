@@ -83,7 +83,7 @@ def directories_of(root: str, request: FileRequest) -> tuple[str, list[str]]:
     cwd = os.path.normpath(os.path.join(scratch if has_scratch else launch.base_dir, launch.workdir))
     is_private = f"{cwd}/".startswith(f"{scratch}/")
     roots = [scratch if is_private else cwd]
-    path = launch._expanded_checkpoint_path(run_dir_of(root, launch))
+    path = launch.expanded_checkpoint_path(run_dir_of(root, launch))
     checkpoint = ""
     if launch.keeps_checkpoint and not SCHEME.match(path):
         is_managed = not path or (is_private and not os.path.isabs(path))
