@@ -78,8 +78,12 @@ class WorkerCopies:
             return command
 
     def _needs_copy(self) -> bool:
-        """Return whether to make a copy. The single executable unpacks each version into its own directory anyway."""
-        can_run_programs = not os.statvfs(self._directory).f_flag & getattr(os, "ST_NOEXEC", 0)
+        """Return whether to make a copy, or else to run workers from the installation.
+
+        The single executable unpacks each version into its own directory anyway. On a `noexec` mount, the compiled
+        packages of a copy could not be loaded.
+        """
+        can_run_programs = not os.statvfs(self._directory).f_flag & os.ST_NOEXEC
         return can_run_programs and not bundle_dir()
 
     def remove_earlier(self) -> None:
