@@ -18,6 +18,7 @@ import pytest
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import Server, free_ports, responds
 from support.servers.nginx import Nginx
+from support.waiting import eventually
 from support.web import chromium, web_daemon
 from support.web.web_daemon import WAITS, request
 
@@ -249,3 +250,23 @@ def test_pages_reach_the_leader_and_continue_after_a_failover(dsn, page, tmp_pat
         page.locator("#offline").wait_for(state="hidden")
         web.send_signal(signal.SIGINT)
         assert web.wait(60) == 130
+
+
+@pytest.mark.full
+def test_an_open_page_continues_behind_nginx_after_a_failover(dsn, page, tmp_path):
+    first, first_port = head_node(tmp_path / "first", dsn, "/readyz")
+    second, second_port = head_node(tmp_path / "second", dsn, "/readyz?standby=true")
+    upstreams = (f"grpc://127.0.0.1:{port}" for port in (first_port, second_port))
+    with first, second, Nginx(tmp_path / "nginx", *upstreams) as nginx:
+        run = request(first_port, "/api/v1/workflows", "POST", WAITS, Authorization="Bearer writer").json()["workflow"]
+        page.goto(f"{nginx.address}/ui/#/runs/{run}")
+        enter_token(page, "writer")
+        page.get_by_role("button", name="Approve").click()
+        page.evaluate("() => { window.wasNotReloaded = true; }")
+
+        first.kill()
+        eventually(lambda: responds(f"http://127.0.0.1:{second_port}/readyz"), what="the standby to lead")
+        page.locator("dialog").get_by_role("button", name="Approve").click()
+        page.locator("header .badge", has_text="succeeded").wait_for()
+        page.locator("#offline").wait_for(state="hidden")
+        assert page.evaluate("() => window.wasNotReloaded")
