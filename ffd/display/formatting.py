@@ -14,11 +14,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ffd.core.causes.reasons import RESTARTS
 from ffd.core.commands import NodesMarked
 from ffd.core.metric_names import distinct_metrics
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, Cause, Hang
 from ffd.core.overview_pages import MapNode
 from ffd.core.pages import (
+    AttemptPage,
     Explain,
     HoldPage,
     ItemPage,
@@ -73,6 +75,13 @@ def node_results(marked: NodesMarked, word: str) -> list[str]:
     """
     closed = marked.closed
     return [f"{name} still {closed[name]}" if name in closed else f"{name} {word}" for name in marked.nodes]
+
+
+def attempt_state(page: AttemptPage) -> str:
+    """Return the state to show for an attempt. One that ffd stopped on purpose is `restarted` or `preempted`."""
+    if page.state != "failed" or page.cause is None or page.cause.kind != "preempted":
+        return page.state
+    return "restarted" if page.cause.reason in RESTARTS else "preempted"
 
 
 def exit_description(cause: Cause) -> str:

@@ -33,7 +33,7 @@ STATE_COLOURS = {
     "succeeded": "32", "pass": "32", "ok": "32",
     "running": "36", "launching": "36", "admitted": "36",
     "failed": "31", "fail": "31", "lost": "31",
-    "cancelling": "33", "failing": "33", "degraded": "33", "resting": "33",
+    "cancelling": "33", "failing": "33", "degraded": "33", "resting": "33", "restarted": "33", "preempted": "33",
     "stopping": "33", "backoff": "33", "cancelled": "33", "suspended": "33", "wait": "33", "warn": "33",
     "waiting": "2", "unapproved": "33", "ready": "2", "queued": "2", "accepted": "2", "skipped": "2",
 }  # fmt: skip

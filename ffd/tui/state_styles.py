@@ -28,7 +28,7 @@ STYLES = {word: Style.parse(ANSI[code]) for word, code in terminal.STATE_COLOURS
 SYMBOLS = {
     "accepted": "·", "waiting": "·", "unapproved": "‖", "queued": "○", "ready": "○",
     "admitted": "◐", "launching": "◐", "running": "●", "stopping": "◑", "backoff": "↻", "suspended": "‖",
-    "cancelling": "◑", "failing": "◑",
+    "cancelling": "◑", "failing": "◑", "restarted": "↻", "preempted": "↻",
     "succeeded": "✓", "failed": "✗", "cancelled": "⊘", "skipped": "⊘",
     "pass": "✓", "wait": "○", "fail": "✗",
     "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐", "degraded": "◐",

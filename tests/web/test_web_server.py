@@ -206,3 +206,9 @@ def test_the_local_proxy_uses_the_configured_token_and_reports_failures(daemon):
     with local_proxy(f"grpc://127.0.0.1:{free_ports(1)[0]}") as (proxy, port):
         assert whoami(port, proxy.key).status == 503
         assert request(port, "/ui/").body.endswith(b"cannot be reached. Reload this page when it is back.")
+
+
+@pytest.mark.parametrize("query", ["since=7", "since=soon", "since=7d&since_at_ms=5"])
+def test_an_unclear_period_of_usage_is_refused(daemon, query):
+    response = web_daemon.request(daemon.port, f"/api/v1/usage?{query}")
+    assert (response.status, response.json()["field"]) == (400, "since")

@@ -102,7 +102,7 @@ def attempt_columns() -> list[Column]:
     """Return the columns of the attempt table, whose rows are `AttemptPage` objects."""
     return [
         Column("ATTEMPT", lambda page: str(page.attempt), right=True),
-        Column("STATE", lambda page: page.state, state=True),
+        Column("STATE", formatting.attempt_state, state=True),
         Column("STARTED", lambda page: terminal.timestamp(page.started_at_ms)),
         Column(
             "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
