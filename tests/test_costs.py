@@ -23,6 +23,7 @@ BUDGETS = {
     "calls for an item": 404,
     "calls for an admission": 975,
     "modules of run": 1112,
+    "modules of run FILE": 1080,
     "modules of ls": 670,
     "modules of --help": 22,
     "modules of Tab on a command": 22,
@@ -97,8 +98,10 @@ def test_modules_that_commands_import_without_a_daemon(tmp_path):
         return {"_FFD_COMPLETE": "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))}
 
     (tmp_path / "sitecustomize.py").write_text(IMPORT_LOGGER)
+    (tmp_path / "one.yaml").write_text("name: one\ntasks:\n  only:\n    command: [/bin/true]\n")
     with workstation(tmp_path) as machine:
         check("modules of run", count_modules("true.1 succeeded", "run", "--", "true"))
+        check("modules of run FILE", count_modules("one.1 succeeded", "run", "one.yaml"))
         check("modules of ls", count_modules("true.1", "ls"))
         check("modules of --help", count_modules("Usage", "--help"))
         check("modules of Tab on a command", count_modules("plain,submit", **tab("ffd ")))

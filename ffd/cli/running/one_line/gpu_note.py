@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from ffd.cli.running.one_line.workflow import Workflow
 from ffd.display import terminal
 from ffd.errors import FfdError
 
 if TYPE_CHECKING:
+    from ffd.cli.running.one_line.workflow import Workflow
     from ffd.client.client import Client
 
 NOTE = "this command gets no GPU; add --gpus 1, or --gpus 0 to hide this note"
