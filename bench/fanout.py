@@ -19,6 +19,7 @@ from bench.task_cost import BASELINE, FFD, REPETITIONS, Cost, Stopwatch, alterna
 from ffd.client.client import Client
 
 COUNT, CONCURRENCY = 1000, 4
+RATE_TARGET = 1.3  # ffd's throughput, relative to Ray's
 CPU_TARGET = 1.0  # ffd's CPU time for a task, relative to Ray's
 TRUE = {"command": ["/bin/true"]}
 
@@ -55,4 +56,4 @@ def main(repetitions: str = str(REPETITIONS)) -> None:
             **peers.installed("fanout", COUNT, directory),
         }
         results = alternate(engines, int(repetitions))
-    show(summary(results, rate_targets={}, cpu_targets={peers.RAY: CPU_TARGET}))
+    show(summary(results, rate_targets={peers.RAY: RATE_TARGET}, cpu_targets={peers.RAY: CPU_TARGET}))
