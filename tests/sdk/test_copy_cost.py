@@ -66,6 +66,6 @@ def test_deleting_a_copy_resolves_each_directory_once_and_follows_no_link(tmp_pa
 @pytest.mark.process
 @pytest.mark.parametrize("is_copy", [True, False])
 def test_a_wrapper_reads_unused_modules_only_if_an_upgrade_can_change_them(is_copy, tmp_path):
-    package = Path(SdkCopy().install(str(tmp_path))) if is_copy else Path(ffd.__file__).parent
+    package = Path(SdkCopy().install(str(tmp_path)), "ffd") if is_copy else Path(ffd.__file__).parent
     opened = subprocess.check_output([sys.executable, "-I", "-S", "-c", LIST_OPENED_FILES, package.parent], text=True)
     assert ("local_inputs.py" in opened) != is_copy

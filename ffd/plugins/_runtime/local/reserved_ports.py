@@ -57,8 +57,8 @@ class ReservedPorts:
         return ports
 
     def release(self, attempt: AttemptId) -> None:
-        with contextlib.suppress(OSError):  # `keep_only` tries again after a restart.
-            if self._by_attempt.pop(attempt, None) is not None:
+        if self._by_attempt.pop(attempt, None) is not None:
+            with contextlib.suppress(OSError):  # `keep_only` tries again after a restart.
                 os.unlink(self._path(attempt))
 
     def keep_only(self, attempts: Collection[AttemptId]) -> None:

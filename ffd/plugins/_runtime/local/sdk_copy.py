@@ -44,13 +44,12 @@ class SdkCopy:
         self._verified = ""
 
     def install(self, root: str) -> str:
-        """Return the path of the copied package under `root`, writing it if necessary. May raise OSError."""
-        package = f"{root}/sdk-{self._digest}/ffd"
-        if package == self._verified and os.path.isdir(package):
-            return package
-        write_copy(Path(package).parent, self._files)
-        self._verified = package
-        return package
+        """Return the copy's directory under `root`, writing the copy if necessary. May raise OSError."""
+        directory = f"{root}/sdk-{self._digest}"
+        if directory != self._verified or not os.path.isdir(f"{directory}/ffd"):
+            write_copy(Path(directory), self._files)
+            self._verified = directory
+        return directory
 
     def add_loader(self, root: str, launch: Launch, env: dict[str, str], has_image: bool) -> None:
         """Add the import shim to PYTHONPATH in `env`, so that the task can import ffd.
@@ -69,7 +68,7 @@ class SdkCopy:
 
     def extend_python_path(self, root: str, env: dict[str, str]) -> None:
         """Append the import shim's directory to PYTHONPATH in `env`."""
-        directory = f"{os.path.dirname(self.install(root))}/loader"
+        directory = f"{self.install(root)}/loader"
         env["PYTHONPATH"] = os.pathsep.join(filter(None, (env.get("PYTHONPATH"), directory)))
 
     def add_stack_hook(self, root: str, launch: Launch, env: dict[str, str]) -> None:
@@ -79,7 +78,7 @@ class SdkCopy:
         directory that holds the SDK's copies.
         """
         if self._has_hook and (path := _path_to_extend(root, launch, env)) is not None:
-            directory = f"{os.path.dirname(self.install(root))}/hook"
+            directory = f"{self.install(root)}/hook"
             env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, path)))
 
     def add_submitted_hook(self, root: str, launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> None:
@@ -89,7 +88,7 @@ class SdkCopy:
         """
         assert launch.submitted is not None
         submitted_hook.set_up_hook(launch, rank, prefix, env)
-        directory = f"{os.path.dirname(self.install(root))}/submitted"
+        directory = f"{self.install(root)}/submitted"
         path = _path_to_extend(root, launch, env)
         if launch.submitted.needs_hook:
             env[DIRECTORY_VARIABLE] = directory
@@ -101,7 +100,7 @@ class SdkCopy:
     def add_read_recorder(self, root: str, launch: Launch, env: dict[str, str], settings: str) -> None:
         """Put the recorder of reads first on PYTHONPATH in `env`, unless `_path_to_extend` forbids it."""
         if (path := _path_to_extend(root, launch, env)) is not None:
-            directory = f"{os.path.dirname(self.install(root))}/reads"
+            directory = f"{self.install(root)}/reads"
             env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, path)))
             env[SETTINGS_VARIABLE] = settings
 
