@@ -229,7 +229,7 @@ def test_a_new_way_to_stop_a_task_joins_the_list() -> None:
     """If this fails, add the new reason to `REASONS` and to the page, and then update the count."""
     core = Path(ffd.core.__file__).parent
     sources = {path.stem: path.read_text() for path in (core / "step.py", *core.glob("handlers/**/*.py"))}
-    counts = {name: len(re.findall(r"emit\((?:ev\.)?AttemptStopping\(", source)) for name, source in sources.items()}
+    counts = {name: len(re.findall(r"emit\(\s*(?:ev\.)?AttemptStopping\(", source)) for name, source in sources.items()}
     running = {"step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
     running |= {"failure_artifacts": 1, "idle_gpus": 1, "report_handlers": 3, "restart": 1, "restore": 1, "timers": 1}
     running |= {"service_failures": 1, "work_queue": 1}
