@@ -249,8 +249,8 @@ def _type_name(schema: dict[str, Any]) -> str:
 def limits() -> str:
     import msgspec
 
-    from ffd.compiler.limits import DocumentLimits
     from ffd.core.expr import LIMITS
+    from ffd.core.spec_rules.limits import DocumentLimits
 
     lines = [
         (PARTS / "limits.md").read_text(),
@@ -259,7 +259,7 @@ def limits() -> str:
         "| Limit | Value | Description |",
         "|---|---|---|",
     ]
-    lines += _limit_rows(ROOT / "ffd/compiler/limits.py", msgspec.structs.asdict(DocumentLimits()))
+    lines += _limit_rows(ROOT / "ffd/core/spec_rules/limits.py", msgspec.structs.asdict(DocumentLimits()))
     lines += ["", "## Expressions", "", "| Limit | Value | Description |", "|---|---|---|"]
     lines += _limit_rows(ROOT / "ffd/core/expr/limits.py", msgspec.structs.asdict(LIMITS))
     return "\n".join(lines) + "\n"

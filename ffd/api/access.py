@@ -19,7 +19,6 @@ from ffd.api.auth.request_context import RequestContext
 from ffd.api.auth.user_names import display_names
 from ffd.api.limits import check_name, check_non_negative, limit_exceeded, page_size
 from ffd.api.logs import LogQuery
-from ffd.compiler.scalars import MAX_DURATION_MS
 from ffd.core.commands import (
     Approve,
     Cancel,
@@ -57,6 +56,7 @@ from ffd.core.pages import (
 )
 from ffd.core.repeats.source_files import without_source
 from ffd.core.spec import Spec, Task
+from ffd.core.spec_rules.scalars import MAX_DURATION_MS
 from ffd.core.text import some
 from ffd.core.workflow.run_defaults import with_first_defaults
 from ffd.core.workflow.same_work import without_file_versions

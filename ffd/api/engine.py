@@ -14,7 +14,6 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, 
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple, Protocol
 
-from ffd.compiler.staging import RunReference
 from ffd.core.cache.entries import CacheEntry
 from ffd.core.commands import Answer, AnyCommand, SetQuota, Submit
 from ffd.core.model import AttemptId, Rows
@@ -41,6 +40,7 @@ from ffd.core.repeats.source_files import SourceFiles
 from ffd.core.repeats.stored_run import StoredRun
 from ffd.core.reports import CheckpointReported, OutputsReported, ValueRequested
 from ffd.core.spec import RunInput, Spec
+from ffd.core.spec_rules.locations import RunReference
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.written_paths import Collision
 from ffd.plugins.interfaces.blob_store import BlobStore

@@ -294,7 +294,7 @@ class DurationType(click.ParamType[int]):
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         if isinstance(value, int):
             return value
-        from ffd.compiler.scalars import InvalidScalar, duration_ms
+        from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 
         try:
             return duration_ms(f"{value}s" if value.isdecimal() else value)

@@ -8,20 +8,23 @@
 
 Start with `raw`, the file's syntax, and `compile`, which runs the passes. `tasks` then leads to each field's module.
 
-This package does no I/O. The YAML and JSON parsers are in `ffd.compiler.source`.
+This package does no I/O. `source` has the YAML and JSON parsers. The core never imports the compiler, so a rule that
+it also needs at run time belongs in `core.spec_rules`.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from ffd.compiler.cache import cache_file_paths, has_file_artifacts, tasks_with_files
-from ffd.compiler.diagnostics import Compiled, Fault, Locate, Nowhere, Path, clean, render, show_path
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.params import Given, resolve_params
+from ffd.compiler.cache import cache_file_paths, tasks_with_files
+from ffd.compiler.diagnostics import Compiled, Fault, Locate, Nowhere, Path, render, show_path
+from ffd.compiler.params import Given
 from ffd.compiler.raw import RawDocument
 from ffd.compiler.submit_time_fields import has_no_submit_time_expressions
 from ffd.compiler.subworkflows.library import Library, Place
 from ffd.compiler.summary import Summary, summary
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.param_values import resolve_params
+from ffd.core.spec_rules.quoting import clean
 
 if TYPE_CHECKING:
     from ffd.compiler.compile import check_task_count, compile_document, compile_raw
@@ -46,7 +49,6 @@ __all__ = [
     "clean",
     "compile_document",
     "compile_raw",
-    "has_file_artifacts",
     "has_no_submit_time_expressions",
     "json_schema",
     "render",

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from msgspec import UNSET, UnsetType
 
-from ffd.compiler.diagnostics import Path, quote
+from ffd.compiler.diagnostics import Path
 from ffd.compiler.interpolation import TextReader
 from ffd.compiler.raw import RawArtifact
 from ffd.compiler.staging import read_uri
 from ffd.core.packed_env import artifact_destination, entry_kind, pack_artifact, pack_destination
 from ffd.core.spec import SCHEME, Template, Text
+from ffd.core.spec_rules.quoting import quote
 
 PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
 

@@ -12,9 +12,10 @@ from typing import Any, NamedTuple
 from msgspec import UNSET
 
 from ffd.compiler.decoding import read_as
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawCode
 from ffd.core.spec import Code
+from ffd.core.spec_rules.quoting import quote
 
 PATTERNS_COUNT = 200  # entries in each of `exclude` and `include`
 PATH_CHARS = 1_024

@@ -24,28 +24,17 @@ from ffd.compiler.code import MainCode, check_subworkflow_code, read_code
 from ffd.compiler.cycles import check_cycles
 from ffd.compiler.decoding import read_as, read_document
 from ffd.compiler.defaults import with_defaults
-from ffd.compiler.diagnostics import Compiled, Diagnostics, Fault, Locate, Nowhere, Path, TooManyErrors, quote
+from ffd.compiler.diagnostics import Compiled, Diagnostics, Fault, Locate, Nowhere, Path, TooManyErrors
 from ffd.compiler.expansion import Budget, LimitExceeded, has_path
 from ffd.compiler.expressions import check_expressions
 from ffd.compiler.interpolation import TextReader
 from ffd.compiler.joins import check_joins
-from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.mistakes.foreign_files import foreign_file_error
 from ffd.compiler.mistakes.states import warn_of_unknown_states
 from ffd.compiler.params import Given, compile_params
 from ffd.compiler.python_envs import add_resolvers
 from ffd.compiler.raw import RawDocument, RawTask, RawTtl
 from ffd.compiler.roles import RoleReader
-from ffd.compiler.scalars import (
-    NAME,
-    PROJECT,
-    PROJECT_CHARS,
-    WORKFLOW_NAME,
-    InvalidScalar,
-    check_name,
-    duration_ms,
-    ttl_ms,
-)
 from ffd.compiler.staging import check_staging
 from ffd.compiler.submit_time_fields import SubmitTimeEvaluator
 from ffd.compiler.subworkflows.counting import count_subworkflows
@@ -57,6 +46,18 @@ from ffd.compiler.tasks import TaskReader
 from ffd.compiler.volumes import read_storage
 from ffd.core.expr.key_order import KeyOrder
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import (
+    NAME,
+    PROJECT,
+    PROJECT_CHARS,
+    WORKFLOW_NAME,
+    InvalidScalar,
+    check_name,
+    duration_ms,
+    ttl_ms,
+)
 
 PROJECT_LEVELS = 8
 _DEFAULT_PRIORITY = 500

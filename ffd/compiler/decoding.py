@@ -15,10 +15,11 @@ import msgspec
 from msgspec import inspect
 
 from ffd.compiler import raw
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.mistakes.foreign_fields import foreign_field_hint
-from ffd.compiler.scalars import InvalidScalar
 from ffd.core.expr import nearest
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import NUMBER, InvalidScalar
 
 T = TypeVar("T", bound=raw.Raw)
 
@@ -31,7 +32,6 @@ _KINDS: dict[type, tuple[type, ...]] = {
     list: (inspect.ListType,),
     dict: (inspect.DictType, inspect.StructType),
 }
-NUMBER = re.compile(r"[-+]?[0-9]{1,15}(\.[0-9]{1,15})?([eE][-+]?[0-9]{1,3})?", re.ASCII)
 _FIELD_SYNONYMS = {  # Field names from other workflow tools, mapped to their ffd equivalents.
     "after": "needs", "depends_on": "needs", "requires": "needs",
     "cmd": "run", "script": "run", "shell": "run", "bash": "run", "environment": "env", "retries": "retry",

@@ -7,7 +7,6 @@ regular expressions. `render` produces the text that users see from `ffd lint` o
 from __future__ import annotations
 
 import re
-import unicodedata
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
@@ -16,6 +15,7 @@ import msgspec
 from ffd.compiler.mistakes.typography import is_in_curly_quotes
 from ffd.core.expr import render_string
 from ffd.core.spec import Spec, Task
+from ffd.core.spec_rules.quoting import clean
 
 Path = tuple[str | int, ...]
 # The `Fault.code` of a certain mistake, such as a cut-off command. The file compiles, but does not do what it says.
@@ -296,34 +296,6 @@ def show_path(path: Path) -> str:
     for step in path:
         pieces.append(f"[{step}]" if isinstance(step, int) else f".{clean(step)}")
     return "".join(pieces).removeprefix(".")
-
-
-def clean(text: str) -> str:
-    """Escape control, format and surrogate characters so that the text is safe to print to a terminal."""
-    if text.isascii() and text.isprintable():
-        return text
-    return "".join(
-        char if char == " " or unicodedata.category(char) not in ("Cc", "Cf", "Cs", "Zl", "Zp") else _escape(char)
-        for char in text
-    )
-
-
-def _escape(char: str) -> str:
-    return f"\\x{ord(char):02x}" if ord(char) < 256 else f"\\u{ord(char):04x}"
-
-
-def quote(value: object, *, length: int = 40) -> str:
-    """Format a value for an error message. Strings are escaped, truncated to `length` and wrapped in backticks."""
-    if isinstance(value, str):
-        text = clean(value)
-        return f"`{text[:length]}...`" if len(text) > length else f"`{text}`"
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if value is None:
-        return "no value"
-    if isinstance(value, int | float):
-        return str(value) if abs(value) < 1e30 else f"{value:.6g}"
-    return "a map" if isinstance(value, dict) else "a list"
 
 
 def render(fault: Fault, source_lines: Sequence[str] | None, filename: str) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Literal
 
 from ffd.compiler.diagnostics import Path
-from ffd.compiler.limits import DocumentLimits
+from ffd.core.spec_rules.limits import DocumentLimits
 
 Limit = Literal["expanded_bytes", "uses_count", "used_tasks_count", "edges_count", "param_bytes"]
 TASK_GROUPS = ("tasks", "finally", "on_exit")

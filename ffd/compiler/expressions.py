@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from ffd.compiler.diagnostics import MISTAKE, Diagnostics
 from ffd.compiler.interpolation import Site
-from ffd.compiler.item_requests import FIELD_TYPES, request_field
-from ffd.compiler.limits import DocumentLimits
+from ffd.compiler.item_requests import request_field
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate
 from ffd.core.spec import Spec, Task, Template
+from ffd.core.spec_rules.item_requests import FIELD_TYPES
+from ffd.core.spec_rules.limits import DocumentLimits
 
 
 def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits: DocumentLimits) -> None:

@@ -9,14 +9,14 @@ import re
 from typing import Any, NamedTuple
 
 from ffd.compiler.diagnostics import Diagnostics, Path
-from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.mistakes.typography import find_lookalikes
 from ffd.compiler.raw import Scalar
-from ffd.compiler.scalars import InvalidScalar, check_json
 from ffd.compiler.script import compile_script
-from ffd.compiler.shell import Place
 from ffd.core.expr import Expect, ExprError, parse_text
 from ffd.core.spec import Template, Text
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.scalars import InvalidScalar, check_json
+from ffd.core.spec_rules.shell import Place
 
 _EMPTY: dict[str, Any] = {}
 VARIABLE_PREFIXES = ("params.", "tasks.", "matrix.", "run.", "item")

@@ -12,17 +12,16 @@ from __future__ import annotations
 import re
 import warnings
 from functools import lru_cache
-from typing import Final
 
 from msgspec import UNSET
 
-from ffd.compiler.diagnostics import Path, quote
+from ffd.compiler.diagnostics import Path
 from ffd.compiler.interpolation import TextReader
 from ffd.compiler.raw import RawTask
 from ffd.core.packed_env import pack_metrics
-from ffd.core.spec import SCHEME, Text
-
-MAX_CHARS: Final = 2_000
+from ffd.core.spec import Text
+from ffd.core.spec_rules.locations import MAX_METRICS_CHARS, directory_error
+from ffd.core.spec_rules.quoting import quote
 
 
 def read_metrics(name: str, raw: RawTask, path: Path, texts: TextReader, has_code: bool) -> dict[str, Text]:
@@ -49,13 +48,6 @@ def read_metrics(name: str, raw: RawTask, path: Path, texts: TextReader, has_cod
     return entries
 
 
-def directory_error(directory: str) -> str:
-    """Return why `directory` cannot be the value of `tensorboard`, or "" if it can."""
-    if not directory.strip() or len(directory) > MAX_CHARS or "\0" in directory or SCHEME.match(directory):
-        return f"expected the path of a directory, such as runs, got {quote(directory)}"
-    return ""
-
-
 def _is_shared_by_items(directory: str, raw: RawTask, has_code: bool) -> bool:
     workdir = "" if raw.workdir is UNSET else raw.workdir
     path = directory if directory.startswith(("/", "$")) or not workdir else f"{workdir}/{directory}"
@@ -66,8 +58,10 @@ def _is_shared_by_items(directory: str, raw: RawTask, has_code: bool) -> bool:
 
 @lru_cache(64)
 def _pattern_error(pattern: str) -> str:
-    if len(pattern) > MAX_CHARS or "${{" in pattern or "\0" in pattern:
-        return f"expected a regular expression of at most {MAX_CHARS:,} characters without ${{{{ }}}} expressions"
+    if len(pattern) > MAX_METRICS_CHARS or "${{" in pattern or "\0" in pattern:
+        return (
+            f"expected a regular expression of at most {MAX_METRICS_CHARS:,} characters without ${{{{ }}}} expressions"
+        )
     try:
         with warnings.catch_warnings(action="ignore"):  # Compiling, unlike parsing, can take seconds.
             names = re._parser.parse(pattern).state.groupdict.keys()  # type: ignore[attr-defined]

@@ -23,9 +23,8 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawPython
-from ffd.compiler.scalars import is_file_path
 from ffd.core.expr import references
 from ffd.core.packed_env import (
     declared_variables,
@@ -48,6 +47,8 @@ from ffd.core.spec import (
     Template,
     Text,
 )
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import is_file_path
 
 LOCK_PATH = "$FFD_SPOOL_DIR/python-lock.txt"  # where `ffd._runner.python_env.setup` writes the lock
 REQUIREMENTS_COUNT, REQUIREMENT_CHARS = 200, 500  # for a list; longer requirements belong in a file

@@ -16,8 +16,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from ffd.compiler.scalars import duration_ms, size_bytes, ttl_ms
 from ffd.core.causes.doubt_kinds import DoubtKind
+from ffd.core.spec_rules.scalars import duration_ms, size_bytes, ttl_ms
 
 _DURATION = r"^([0-9]+(\.[0-9]+)?(ms|[smhdw]))+$"
 _SIZE = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|K|M|G|T|P)(B|iB)?$"

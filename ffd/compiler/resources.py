@@ -12,12 +12,13 @@ from typing import Any, Literal, TypeVar
 import msgspec
 from msgspec import UNSET
 
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
-from ffd.compiler.limits import DocumentLimits
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawGang, RawResources, RawRetry, RawTimeout, RawTopology
-from ffd.compiler.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
 from ffd.core.expr import nearest
 from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, Retry, Timeouts
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
 
 T = TypeVar("T")
 S = TypeVar("S", bound=msgspec.Struct)

@@ -24,15 +24,16 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ffd._portable.task_fields import merge_fields
-from ffd.compiler.diagnostics import Path, quote
+from ffd.compiler.diagnostics import Path
 from ffd.compiler.expansion import Budget, has_path
 from ffd.compiler.mistakes.distributed import warn_of_split_ray_cluster
 from ffd.compiler.raw import RawReady, RawRole, RawTask
-from ffd.compiler.scalars import InvalidScalar, check_name, duration_ms
 from ffd.compiler.tasks import TaskReader
 from ffd.core.expr import nearest
 from ffd.core.roles import join_roles
 from ffd.core.spec import Gang, GangRole, Probe, RoleProgram, Task, Template
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import InvalidScalar, check_name, duration_ms
 
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role

@@ -22,13 +22,13 @@ from msgspec import UNSET
 from ffd.compiler.diagnostics import Diagnostics, Nowhere, Path, TooManyErrors
 from ffd.compiler.expansion import Budget, count_heirs
 from ffd.compiler.item_requests import request_field
-from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.params import Given, compile_params, known_values
 from ffd.compiler.raw import RawDocument
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, parse_text, references, render_text
 from ffd.core.expr.key_order import KeyOrder
 from ffd.core.expr.scope import param_types
 from ffd.core.spec import Param
+from ffd.core.spec_rules.limits import DocumentLimits
 
 DOCUMENT_FIELDS = (
     "description", "labels", "priority", "max_parallel", "fail_fast", "after", "timeout", "ttl", "storage",

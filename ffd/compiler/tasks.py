@@ -23,17 +23,15 @@ from ffd.compiler.artifacts import optional_checkpoint, read_artifacts, stored_o
 from ffd.compiler.cache import read_cache
 from ffd.compiler.checkpoints.choice import read_keep
 from ffd.compiler.checkpoints.readers import read_pattern
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.interpolation import Site, TextReader
 from ffd.compiler.item_requests import split_request_fields
-from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.metrics import read_metrics
 from ffd.compiler.mistakes.programs import warn_of_program
 from ffd.compiler.python_envs import read_python
 from ffd.compiler.raw import RawCache, RawRetry, RawSecret, RawTask, Scalar
 from ffd.compiler.resources import ResourceReader
 from ffd.compiler.sbatch import as_sbatch_task
-from ffd.compiler.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 from ffd.compiler.staging import read_inputs, read_only_inputs
 from ffd.compiler.volumes import with_volumes
 from ffd.core.expr import nearest, references
@@ -56,6 +54,9 @@ from ffd.core.spec import (
     Timeouts,
     Volume,
 )
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 
 _EMPTY: dict[str, Any] = {}
 _ACTIONS = ("run", "command", "call", "sbatch", "use")

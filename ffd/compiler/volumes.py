@@ -17,11 +17,12 @@ import re
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawVolume
-from ffd.compiler.scalars import is_file_path
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task, Text, Volume
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import is_file_path
 
 CLAIM = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 RESERVED_DIRECTORIES = ("ffd", "proc", "sys", "dev")  # Top-level directories reserved for ffd and Linux.

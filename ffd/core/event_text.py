@@ -17,7 +17,7 @@ from ffd.core.text import budget_text, counted, doubt_text, duration_text, some,
 
 
 def ttl_text(ttl_ms: int) -> str:
-    from ffd.compiler.scalars import NEVER_MS  # slow import
+    from ffd.core.spec_rules.scalars import NEVER_MS  # slow import
 
     if ttl_ms >= NEVER_MS:
         return "never"

@@ -152,7 +152,7 @@ def _is_byte_count(text: str) -> bool:
 
 def parse_amount(resource: str, value: Any) -> int:
     """Parse a user-supplied amount into the resource's internal unit. Raise `Refusal` if the value is invalid."""
-    from ffd.compiler.scalars import InvalidScalar, size_bytes  # slow import
+    from ffd.core.spec_rules.scalars import InvalidScalar, size_bytes  # slow import
 
     field = f"quotas.{resource[:80]}"
     # In a what-if query, "+64" means 64 more. Accepting it here would silently set the quota to 64.

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from ffd.compiler.diagnostics import Diagnostics
 from ffd.compiler.raw import Count, Positive, Raw, Size
-from ffd.compiler.scalars import InvalidScalar, cpu_millis, gpus, size_bytes
 from ffd.compiler.source import Parsed
 from ffd.core.model import Node
+from ffd.core.spec_rules.scalars import InvalidScalar, cpu_millis, gpus, size_bytes
 from ffd.errors import Refusal
 from ffd.plugins.support.pretend import MAX_NODES, parse_pretend
 from ffd.simulate.files import STDIN, read_mapping

@@ -37,13 +37,13 @@ from msgspec import UNSET, Meta, UnsetType
 from ffd.compiler import Path, compile_document
 from ffd.compiler.diagnostics import Diagnostics, Locate
 from ffd.compiler.raw import Duration, Raw
-from ffd.compiler.scalars import InvalidScalar, duration_ms
 from ffd.compiler.source import Parsed
 from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.handlers.cluster.tenants import quotas_after
 from ffd.core.quota.parsing import quota_changes
 from ffd.core.resources import parse_amount
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 from ffd.core.workflow.fanout import item_count
 from ffd.errors import Refusal
 from ffd.simulate.files import read_mapping

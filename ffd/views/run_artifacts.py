@@ -11,8 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ffd.compiler.staging import STORED_URI, RunReference, uri_error
 from ffd.core.spec import RunInput
+from ffd.core.spec_rules.locations import STORED_URI, RunReference, uri_error
 from ffd.core.text import did_you_mean, some
 from ffd.core.trials.best_trial import best_trial
 from ffd.core.trials.copies import copy_pages, mapped_copies

@@ -19,12 +19,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.script_values import executed_script
 from ffd.core.cache.cache_key import render_task
 from ffd.core.expr import ExprError
 from ffd.core.packed_env import artifact_locations, artifact_variable, metrics_fields, shell_settings, without_entries
 from ffd.core.roles import lead_task
 from ffd.core.spec import Checkpoint, Task
+from ffd.core.spec_rules.script_values import executed_script
 from ffd.core.text import some
 from ffd.core.workflow.checkpoints.owner import checkpoint_owner
 from ffd.core.workflow.copies.subworkflows import run_subdir

@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.api.scripted import served
 
-from ffd.compiler.scalars import PROJECT
 from ffd.core.commands import Submit
 from ffd.core.spec import Resources
+from ffd.core.spec_rules.scalars import PROJECT
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer
 from ffd.plugins.support.tenant_policy import TENANT_CHARS, check_claims, expand_tenant, tenant_name

@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 from ffd.cli.debugging.ssh_proxy import ssh_proxy, target_of
 from ffd.cli.refs import Target
 from ffd.cli.session import Session
-from ffd.compiler.scalars import NAME, WORKFLOW_NAME
+from ffd.core.spec_rules.scalars import NAME, WORKFLOW_NAME
 from ffd.errors import Refusal
 
 

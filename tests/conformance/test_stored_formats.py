@@ -20,7 +20,6 @@ from ffd.api.auth import audit, identities, roles
 from ffd.api.auth.blocks import block_of
 from ffd.api.operations.schedules import decode_page
 from ffd.api.submit.pinned_locks import resolvers
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
 from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChanged, SchedulePaused, WorkflowEnded
@@ -28,6 +27,7 @@ from ffd.core.model import Rows
 from ffd.core.repeats.source_files import source_of
 from ffd.core.repeats.stored_run import pinned_lock, stored_run
 from ffd.core.reports import CommitsLost, InventoryReported, Recovered, ReplicaExited
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.core.storage_format import FORMAT

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ffd.compiler import Compiled, DocumentLimits, compile_document
-from ffd.compiler.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
 from ffd.core.spec import SEMANTICS_VERSION, Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Template, Timeouts
+from ffd.core.spec_rules.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
 
 
 def compiled(tasks: dict[str, Any] | None = None, **fields: Any) -> Spec:

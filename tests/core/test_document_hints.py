@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ffd.compiler.compile import compile_document
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.staging import uri_error
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.locations import uri_error
 
 
 @pytest.mark.parametrize("secret", ["${{ params.name }}/key", {"name": "${{ params.name }}"}])

@@ -7,9 +7,9 @@ import json
 import pytest
 
 from ffd.compiler.compile import compile_document
-from ffd.compiler.limits import DocumentLimits
 from ffd.compiler.params import Given
 from ffd.compiler.source import compile_source
+from ffd.core.spec_rules.limits import DocumentLimits
 
 LRS = "${{ params.lrs }}"
 RUN = {"run": 'echo "${{ matrix.lr }}"'}

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from ffd.compiler.params import resolve_params
 from ffd.compiler.source import compile_source
+from ffd.core.spec_rules.param_values import resolve_params
 from ffd.errors import Refusal
 
 OPTIONAL = {"resume": {"type": "string", "default": None}, "steps": {"type": "int", "required": False, "min": 1}}

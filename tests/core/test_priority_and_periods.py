@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Cancel, Done, Restart, Retry, SetPriority, SetQuota, SetTtl
 from ffd.core.events import AttemptStopping, subject_of
 from ffd.core.policy import Policy
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.core.state.persistence import listing
 from ffd.core.state.reload import load_ended
 from ffd.core.workflow.retention_periods import effective_ms, own_period_ms

@@ -10,11 +10,11 @@ from random import Random
 
 import pytest
 
-from ffd.compiler.arithmetic import arithmetic_error
 from ffd.compiler.script import compile_script
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
+from ffd.core.spec_rules.arithmetic import arithmetic_error
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.testing.builders import from_yaml, nodes, submit

@@ -11,8 +11,8 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, HOUR_MS, Blobs, Site, finished, without_threads  # noqa: F401
 from support.daemon.world import FaultyStore, lasting, leader_term, run, submit
 
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.model import AttemptId
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.daemon.jobs import archiver
 from ffd.daemon.project_blobs import CONTENT, PREFIX
 from ffd.errors import PluginError, Refusal

@@ -20,7 +20,7 @@ from support.waiting import eventually
 
 from ffd._portable.program_files import read_file
 from ffd.api.submit.unkeyed_files import missing_code
-from ffd.compiler.script import command_of
+from ffd.core.spec_rules.command_text import command_of
 from ffd.daemon.checks.edited_scripts import _find, _Results
 from ffd.daemon.checks.file_history import QueueData
 from ffd.daemon.checks.named_files import NamedFiles

@@ -32,7 +32,6 @@ import msgspec
 import pytest
 
 from ffd.compiler import compile_document
-from ffd.compiler.scalars import duration_ms
 from ffd.compiler.source import parse_source
 from ffd.core import events as ev
 from ffd.core import reports
@@ -54,6 +53,7 @@ from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
 from ffd.core.policy import Policy
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.scalars import duration_ms
 from ffd.errors import FfdError
 from ffd.testing.builders import nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster

@@ -18,8 +18,8 @@ from support.e2e.harness import RealDaemon
 
 import ffd
 from ffd.cli.main import main as cli
-from ffd.compiler.params import resolve_params
 from ffd.compiler.source import compile_source
+from ffd.core.spec_rules.param_values import resolve_params
 from ffd.daemon.backup.blob_check import check_references
 from ffd.errors import Refusal
 from ffd.host.config.settings import load as load_settings

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from ffd.api.access import Access
 from ffd.api.auth.permissions import holds
 from ffd.api.limits import check_name
-from ffd.compiler import scalars
 from ffd.core.commands import Done, Remove, RemoveFiles, SetTtl
 from ffd.core.handlers.preconditions import not_owner_error, refuse_if_tagged, unfinished_error
 from ffd.core.model import TERMINAL
 from ffd.core.pages import WorkflowPage
+from ffd.core.spec_rules import scalars
 from ffd.errors import Refusal
 from ffd.protocol.removal_shapes import FileRemoval, Removal
 

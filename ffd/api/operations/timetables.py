@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
 
-from ffd.compiler.scalars import WORKFLOW_NAME
+from ffd.core.spec_rules.scalars import WORKFLOW_NAME
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, NEVER, OVERLAP_POLICIES, Timetable

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from ffd.api.access import Access
 from ffd.api.auth.permissions import ALL
 from ffd.api.auth.user_names import display_names
-from ffd.compiler.scalars import InvalidScalar, duration_ms
 from ffd.core.pages import RunUsage, UsageReport, WorkflowPage
+from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.views.usage import DIMENSIONS, grouped

@@ -9,13 +9,12 @@ import posixpath
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ffd.compiler import has_file_artifacts
-from ffd.compiler.cache import RUN_DIR, mentions
 from ffd.compiler.diagnostics import Fault, task_mistake
 from ffd.core.expr import references
 from ffd.core.packed_env import declared_variables, entry_values, inherits_env
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import SCHEME, WHOLE_MILLIS, Spec, Task, Template, Text
+from ffd.core.spec_rules.task_expressions import RUN_DIR, has_file_artifacts, mentions
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.upstream_run_dirs import other_run_dirs
 from ffd.host.variables import GPU_LIST

@@ -18,8 +18,8 @@ from functools import cache
 
 from ffd._portable.command_words import CODE_SUFFIXES, COMMENT, SHELL_SUFFIXES, join_path, parse_command
 from ffd._portable.program_files import FILE_BYTES, FILES_COUNT, Read, locate, program_files
-from ffd.compiler.script import command_of
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import command_of
 
 VARIABLE = "FFD_CHECKPOINT_DIR"
 SCANNED_BYTES = 16 << 20  # for all tasks of a workflow; the programs of further tasks are unknown

@@ -15,10 +15,10 @@ import re
 from typing import Any
 
 from ffd.api.submit.lost_checkpoints import is_private_to_pod
-from ffd.compiler.checkpoints.per_item import literal_text
 from ffd.core.expr import references
 from ffd.core.packed_env import has_inputs
 from ffd.core.spec import SCHEME, SUBWORKFLOW_SEPARATOR, Spec, Task, Template, Text
+from ffd.core.spec_rules.command_text import literal_text
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.errors import Refusal
 

@@ -34,9 +34,9 @@ from ffd.compiler.mistakes.distributed import (
 from ffd.compiler.mistakes.foreign_variables import foreign_variable_mistakes, provided_variables
 from ffd.compiler.mistakes.programs import may_leave_jobs
 from ffd.compiler.sbatch import script_candidates
-from ffd.compiler.script import command_of
 from ffd.core.packed_env import declared_variables, inherits_env
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import command_of
 from ffd.core.workflow.inheritance import inheritance_of
 from ffd.errors import Refusal
 from ffd.plugins.support.cut_off_arguments import cut_off_warnings, quote_command

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING
 from ffd._portable.program_files import has_name, program_files
 from ffd.api.engine import Engine
 from ffd.api.submit.code_snapshots import SnapshotReader
-from ffd.compiler.checkpoints.per_item import literal_text
-from ffd.compiler.script import command_of
 from ffd.core.spec import Spec, Task
+from ffd.core.spec_rules.command_text import command_of, literal_text
 from ffd.core.workflow.doubts import Doubts, new_doubt
 
 if TYPE_CHECKING:

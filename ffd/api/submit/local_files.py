@@ -12,9 +12,9 @@ import sys
 from typing import NamedTuple
 
 from ffd._portable.command_words import CODE_SUFFIXES, parse_command, without_outputs
-from ffd.compiler.script import command_of
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task
+from ffd.core.spec_rules.command_text import command_of
 from ffd.core.text import some
 
 SCANNED_TASKS_COUNT = 200

@@ -23,11 +23,10 @@ from msgspec.structs import replace
 from ffd._portable.checkpoint_dir import SHELLS, can_link, is_inside
 from ffd._portable.program_files import Read
 from ffd.api.submit.checkpoint_programs import VARIABLE, CheckpointPrograms
-from ffd.compiler import has_file_artifacts
-from ffd.compiler.cache import mentions
 from ffd.core.packed_env import has_inputs
 from ffd.core.roles import role_tasks
 from ffd.core.spec import SCHEME, Checkpoint, Task, Text
+from ffd.core.spec_rules.task_expressions import has_file_artifacts, mentions
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 

@@ -39,12 +39,12 @@ from ffd.api.submit.start_checks import StartChecks, may_have_faults
 from ffd.api.submit.submission_compiler import CompiledFile
 from ffd.api.submit.task_environments import with_image_ids
 from ffd.compiler import cache_file_paths, render
-from ffd.compiler.arithmetic import arithmetic_error
 from ffd.compiler.diagnostics import MISTAKE, Fault, task_mistake
 from ffd.compiler.params import number_warnings
 from ffd.core.pages import WorkflowPage
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.arithmetic import arithmetic_error
 from ffd.core.text import doubt_text
 from ffd.core.workflow.doubts import MAX_TEXT_CHARS, Doubts, new_doubt, unaccepted
 from ffd.errors import Refusal

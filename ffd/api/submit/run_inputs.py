@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from ffd.api.access import Access
 from ffd.api.limits import check_after
 from ffd.api.submit.review import Review
-from ffd.compiler.staging import STORED_URI, RunReference
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import RunInput
+from ffd.core.spec_rules.locations import STORED_URI, RunReference
 from ffd.core.workflow.files.run_references import find_references
 from ffd.errors import Refusal
 from ffd.protocol.shapes import SCHEDULE_LABEL

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, Word, parse_command, without_outputs
 from ffd._portable.program_files import Read, program_files
-from ffd.compiler.script import command_of
 from ffd.core.packed_env import program_variables, sets_inherit_env
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.command_text import command_of
 from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.core.workflow.inheritance import inheritance_of

@@ -24,11 +24,11 @@ from ffd.api.auth.permissions import owner_of
 from ffd.api.limits import check_name, limit_exceeded
 from ffd.api.submit.job_setup import JobSetup, split_job_setup
 from ffd.api.submit.run_keys import for_copy_of, own_keys
-from ffd.compiler.scalars import InvalidScalar, duration_ms
 from ffd.core.commands import Submit
 from ffd.core.key_variables import submitter_keys
 from ffd.core.packed_env import has_inputs, input_uris, pack_shell, python_lock, with_entries
 from ffd.core.spec import SCHEME, WHOLE_MILLIS, Resources, Task
+from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.protocol.shapes import SHELL_LABEL, Submission, SubmitResult

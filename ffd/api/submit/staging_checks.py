@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from ffd.api.engine import Engine
 from ffd.api.submit.local_files import local_files
-from ffd.compiler.staging import LOCAL_SCHEME, STORED_URI
+from ffd.compiler.staging import LOCAL_SCHEME
 from ffd.core.packed_env import artifact_locations, has_inputs, input_uris
 from ffd.core.roles import LED_LAUNCHERS, all_role_tasks
 from ffd.core.spec import RUN_SCHEME, STORED_SCHEME, Spec, Task, Template
+from ffd.core.spec_rules.locations import STORED_URI
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 

@@ -20,8 +20,7 @@ from ffd.cli.policy.schedules import Schedule, read_schedule
 from ffd.cli.policy.syntax import RawPolicy, RawRoles, RawSchedule, RawTenant
 from ffd.compiler import DocumentLimits, Fault, Path, render
 from ffd.compiler.decoding import read_as
-from ffd.compiler.diagnostics import Diagnostics, TooManyErrors, quote
-from ffd.compiler.scalars import InvalidScalar, duration_ms
+from ffd.compiler.diagnostics import Diagnostics, TooManyErrors
 from ffd.compiler.source import parse_source, source_lines
 from ffd.core.commands import SetQuota
 from ffd.core.handlers.cluster.tenants import quotas_after, refuse_path
@@ -29,6 +28,8 @@ from ffd.core.model import TenantRow
 from ffd.core.quota.budgets import budgets_after
 from ffd.core.quota.parsing import FIELDS, quota_changes
 from ffd.core.resources import parse_amount
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 from ffd.core.text import counted, did_you_mean
 from ffd.errors import Refusal
 

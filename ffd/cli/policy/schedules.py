@@ -20,10 +20,10 @@ from ffd.api.operations import timetables
 from ffd.api.operations.schedules import NAME
 from ffd.cli.policy.syntax import KEEP, RawSchedule
 from ffd.compiler import DocumentLimits, Fault, Given, render, resolve_params
-from ffd.compiler.scalars import InvalidScalar, check_json, duration_ms
 from ffd.compiler.source import compile_source, name_of, source_lines
 from ffd.compiler.source.used_documents import used_documents
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.scalars import InvalidScalar, check_json, duration_ms
 from ffd.core.text import counted, duration_text
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import SchedulePage, Timetable

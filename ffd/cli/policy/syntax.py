@@ -8,8 +8,8 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from ffd.compiler.raw import Duration, Raw
-from ffd.compiler.scalars import PROJECT, InvalidScalar
 from ffd.core.resources import BYTES, COUNTS, in_units
+from ffd.core.spec_rules.scalars import PROJECT, InvalidScalar
 
 KEEP = "keep"  # in place of a schedule that `apply` leaves alone
 _SIZE_UNITS = {"Ti": 1 << 40, "Gi": 1 << 30, "Mi": 1 << 20, "T": 10**12, "G": 10**9}

@@ -280,7 +280,7 @@ def _note_new_wait(page: WorkflowPage) -> None:
 
 
 def _parse_change(change: str) -> tuple[str, str]:
-    from ffd.compiler.scalars import InvalidScalar, ttl_ms
+    from ffd.core.spec_rules.scalars import InvalidScalar, ttl_ms
 
     name, equals, value = change.partition("=")
     if name not in ("priority", "ttl", "after", "description", "tag", "untag") or not equals:

@@ -16,11 +16,12 @@ from collections.abc import Sequence
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.interpolation import Site
 from ffd.compiler.raw import RawCheckpoint
 from ffd.core.expr import references
 from ffd.core.spec import Checkpoint, Ranking, Task
+from ffd.core.spec_rules.quoting import quote
 
 
 def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> Ranking | None:

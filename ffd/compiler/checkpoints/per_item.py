@@ -17,9 +17,8 @@ import re
 from msgspec.structs import replace
 
 from ffd.compiler.diagnostics import Diagnostics
-from ffd.core.packed_env import entry_values
-from ffd.core.roles import role_tasks
-from ffd.core.spec import RUN_DIR_PREFIX, SUBWORKFLOW_SEPARATOR, Spec, Task, Text
+from ffd.core.spec import RUN_DIR_PREFIX, SUBWORKFLOW_SEPARATOR, Spec, Task
+from ffd.core.spec_rules.command_text import literal_text, with_placeholders
 
 _RUN_DIR_ENTRY = re.compile(r"""FFD_RUN_DIR\}?"?(?:/"?(\w[\w.-]*))?""")  # The group is the name that follows, if any.
 
@@ -35,7 +34,9 @@ def separate_item_checkpoints(spec: Spec, faults: Diagnostics) -> Spec:
     owners: dict[str, set[str]] = {}  # checkpoint path -> the tasks that have it, counting a task's copies once
     for task in tasks:
         if task.checkpoint is not None and task.checkpoint.is_in_run_dir:
-            owners.setdefault(_literal(task.checkpoint.path), set()).add(task.name.split(SUBWORKFLOW_SEPARATOR)[-1])
+            owners.setdefault(with_placeholders(task.checkpoint.path), set()).add(
+                task.name.split(SUBWORKFLOW_SEPARATOR)[-1]
+            )
     separated = {name: path for name, path in paths.items() if path not in named_paths and len(owners[path]) == 1}
     if not separated:
         return spec
@@ -52,19 +53,6 @@ def separate_item_checkpoints(spec: Spec, faults: Diagnostics) -> Spec:
         return replace(task, checkpoint=replace(task.checkpoint, is_in_run_dir=False, is_per_item=True))
 
     return replace(spec, tasks=tuple(map(separate, spec.tasks)), finally_tasks=tuple(map(separate, spec.finally_tasks)))
-
-
-def literal_text(task: Task) -> str:
-    """Return the fields in which a task can name a file, apart from `checkpoint`. An expression appears as `$`."""
-    texts: list[Text] = []
-    for each in role_tasks(task):
-        texts += [each.script, *each.argv, *entry_values(each.env), *each.files.values()]
-        texts += [each.workdir, str(each.with_)]
-    return "\n".join(_literal(text) for text in texts)
-
-
-def _literal(text: Text) -> str:
-    return text if isinstance(text, str) else "$".join(text.parts[::2])
 
 
 def _fixed_path(task: Task) -> str:

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from ffd.compiler.checkpoints.choice import check_keep, with_choices
-from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.interpolation import Site
 from ffd.core.expr import references
 from ffd.core.spec import SCHEME, Need, Task, Template
+from ffd.core.spec_rules.quoting import quote
 
 PATTERN_CHARS = 255
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ffd.compiler.diagnostics import Fault, clean
+from ffd.compiler.diagnostics import Fault
+from ffd.core.spec_rules.quoting import clean
 from ffd.core.text import some
 
 CODE: Final = "foreign_file"

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from typing import Final
 
 from ffd.compiler.mistakes.distributed import Mistake
-from ffd.compiler.shell import ShellReader
+from ffd.core.spec_rules.shell import ShellReader
 
 NAMES_COUNT: Final = 8  # Further variables of a script get no warning.
 _INDEX: Final = "$FFD_ITEM with `foreach`, or $NODE_RANK in a gang"

@@ -17,11 +17,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from ffd._portable.command_words import COMMENT
-from ffd.compiler.diagnostics import MISTAKE, Diagnostics, Path, quote
+from ffd.compiler.diagnostics import MISTAKE, Diagnostics, Path
 from ffd.compiler.interpolation import Site
-from ffd.compiler.limits import DocumentLimits
 from ffd.core.expr import read
 from ffd.core.expr.lexer import tokenize
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
 
 RUN_STATES: Final = ("succeeded", "failed", "cancelled")
 TASK_STATES: Final = ("succeeded", "failed", "skipped", "cancelled")

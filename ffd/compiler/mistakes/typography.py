@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from ffd.compiler.shell import ShellReader
+from ffd.core.spec_rules.shell import ShellReader
 
 # Matches a curly quote, except for an apostrophe inside a word, or a long dash at the start of an option.
 _LOOKALIKE = re.compile(r"[“”„‟]|(?<!\w)[‘’‚]|[‘’‚](?!\w)|(?<=\s)[–—]+(?=\w)")

@@ -20,25 +20,20 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from hashlib import blake2b
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.cache import has_uncached_dependency, names_used, warn_of_uncached_dependency
-from ffd.compiler.diagnostics import Diagnostics, quote
+from ffd.compiler.cache import has_uncached_dependency, warn_of_uncached_dependency
+from ffd.compiler.diagnostics import Diagnostics
 from ffd.compiler.expansion import Budget
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.scalars import NAME
 from ffd.compiler.subworkflows.run_dir_sharing import (
     warn_of_files_that_copies_share,
     warn_of_overwritten_files,
     warn_of_unshared_files,
 )
 from ffd.core.expr import LIMITS, ExprError, declared_type, references, renamed
-from ffd.core.packed_env import map_values
-from ffd.core.roles import map_roles
 from ffd.core.spec import (
     CopyTemplate,
     Need,
@@ -49,9 +44,12 @@ from ffd.core.spec import (
     Spec,
     SubworkflowCopy,
     Task,
-    Template,
-    Text,
 )
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.rewriting import copy_labels, map_copy_expressions, map_expressions, template_tasks
+from ffd.core.spec_rules.scalars import NAME
+from ffd.core.spec_rules.task_expressions import names_used
 
 Rename = Callable[[str], str]
 _PARAM = re.compile(rb"params\.(\w+)")
@@ -105,14 +103,6 @@ class Subworkflow(NamedTuple):
     def is_computed(self) -> bool:
         """Whether the `foreach` list is only known at run time. `children` then holds one template for all copies."""
         return bool(self.children) and self.children[0].template is not None
-
-
-def template_tasks(spec: Spec) -> set[str]:
-    """Return the names of the tasks in templates, which are sub-workflows that are copied per item at run time.
-
-    No expression outside a template may read these tasks.
-    """
-    return {name for copy in spec.subworkflows if copy.template is not None for name in copy.tasks}
 
 
 def searched_results(subworkflow: Subworkflow) -> dict[str, Result]:
@@ -314,21 +304,6 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
     )
 
 
-def copy_labels(bindings: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return a label for each sub-workflow copy that identifies it by its values instead of its position.
-
-    `bindings` has each copy's `foreach` or `matrix` values. The label is `HASH.1`, where HASH is a hash of these
-    values. A second copy with the same values gets `HASH.2`.
-    """
-    counts: Counter[str] = Counter()
-    labels = []
-    for binding in bindings:
-        digest = blake2b(msgspec.json.encode(binding, order="sorted"), digest_size=8).hexdigest()
-        counts[digest] += 1
-        labels.append(f"{digest}.{counts[digest]}")
-    return labels
-
-
 class _Rewriter:
     """A rewriter that makes expressions and dependencies refer to a sub-workflow's tasks after inlining.
 
@@ -521,60 +496,6 @@ def _exit_tasks(tasks: Iterable[Task]) -> list[str]:
 def _renamed(task: Task, rename: Rename) -> Task:
     """Return a copy of the task with `rename` applied to the variables in all of its run-time expressions."""
     return map_expressions(task, lambda source: _rewrite_expression(source, rename))
-
-
-def map_copy_expressions(copy: SubworkflowCopy, rewrite: Callable[[str], str]) -> SubworkflowCopy:
-    template = copy.template
-    if template is not None:
-        template = replace(template, foreach=rewrite(template.foreach), arguments=map_data(template.arguments, rewrite))
-    return replace(
-        copy,
-        late_params={name: rewrite(source) for name, source in copy.late_params.items()},
-        results={key: rewrite(source) for key, source in copy.results.items()},
-        template=template,
-    )
-
-
-def map_data(value: Any, rewrite: Callable[[str], str]) -> Any:
-    """Return a copy of nested dicts and lists, with `rewrite` applied to each expression.
-
-    A string with expressions is stored as `{"$cel": parts}`, where `parts` alternates literal text and expressions.
-    """
-    if isinstance(value, dict):
-        if set(value) == {"$cel"}:
-            return {"$cel": _map_parts(value["$cel"], rewrite)}
-        return {key: map_data(child, rewrite) for key, child in value.items()}
-    return [map_data(child, rewrite) for child in value] if isinstance(value, list) else value
-
-
-def _map_parts(parts: Sequence[str], rewrite: Callable[[str], str]) -> list[str]:
-    return [rewrite(part) if index % 2 else part for index, part in enumerate(parts)]
-
-
-def map_expressions(task: Task, rewrite: Callable[[str], str]) -> Task:
-    """Return a copy of the task with `rewrite` applied to each of its run-time expressions."""
-    if task.role_programs:
-        return map_roles(task, lambda each: map_expressions(each, rewrite))
-
-    def text(value: Text) -> Text:
-        return value if isinstance(value, str) else Template(tuple(_map_parts(value.parts, rewrite)))
-
-    checkpoint, cache = task.checkpoint, task.cache
-    return replace(
-        task,
-        when=rewrite(task.when),
-        bindings={name: rewrite(source) for name, source in task.bindings.items()},
-        argv=tuple(map(text, task.argv)),
-        with_=map_data(task.with_, rewrite),
-        env=map_values(task.env, text),
-        files={name: text(value) for name, value in task.files.items()},
-        file_names={name: text(value) for name, value in task.file_names.items()},
-        workdir=text(task.workdir),
-        request_fields={name: text(value) for name, value in task.request_fields.items()},
-        foreach=text(task.foreach) if isinstance(task.foreach, Template) else task.foreach,
-        checkpoint=checkpoint and replace(checkpoint, path=text(checkpoint.path)),
-        cache=cache and replace(cache, key=tuple(map(text, cache.key))),
-    )
 
 
 def _rewrite_expression(source: str, rename: Rename) -> str:

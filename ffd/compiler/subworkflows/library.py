@@ -11,8 +11,9 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Diagnostics, Fault, Locate, Path, quote, show_path
-from ffd.compiler.limits import DocumentLimits
+from ffd.compiler.diagnostics import Diagnostics, Fault, Locate, Path, show_path
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
 
 FILE_EXTENSIONS = (".yaml", ".yml", ".json")
 

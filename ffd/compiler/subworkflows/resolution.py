@@ -20,21 +20,12 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Compiled, Diagnostics, Locate, Path, quote
+from ffd.compiler.diagnostics import Compiled, Diagnostics, Locate, Path
 from ffd.compiler.expansion import Budget
 from ffd.compiler.interpolation import Site
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.params import Given, known_values, value_of
+from ffd.compiler.params import Given, known_values
 from ffd.compiler.raw import RawTask
-from ffd.compiler.scalars import InvalidScalar
-from ffd.compiler.subworkflows.inlining import (
-    Child,
-    Subworkflow,
-    as_cel,
-    searched_results,
-    template_tasks,
-    with_searched_results,
-)
+from ffd.compiler.subworkflows.inlining import Child, Subworkflow, as_cel, searched_results, with_searched_results
 from ffd.compiler.subworkflows.library import (
     Document,
     Place,
@@ -53,6 +44,11 @@ from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluat
 from ffd.core.expr.key_order import KeyOrder
 from ffd.core.expr.scope import param_types
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.param_values import value_of
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.rewriting import template_tasks
+from ffd.core.spec_rules.scalars import InvalidScalar
 
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
     "use", "with_", "needs", "when", "foreach", "matrix", "max_parallel", "share_run_dir", "run", "command", "call",

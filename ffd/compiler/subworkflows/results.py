@@ -24,13 +24,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.compiler.diagnostics import Diagnostics, Nowhere, quote
+from ffd.compiler.diagnostics import Diagnostics, Nowhere
 from ffd.compiler.interpolation import Site, TextReader
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.scalars import InvalidScalar, check_name
 from ffd.compiler.subworkflows.inlining import Subworkflow
 from ffd.core.expr import ExprError, Scope, compile_expr, references
 from ffd.core.spec import OutputType, Result, RunResult, Spec, Task
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.quoting import quote
+from ffd.core.spec_rules.scalars import InvalidScalar, check_name
 
 _STRING: Final = r""""(?:[^"\\]|\\.)*"?|'(?:[^'\\]|\\.)*'?"""
 _WHOLE_ARTIFACT: Final = re.compile(

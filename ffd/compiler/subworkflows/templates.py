@@ -16,9 +16,10 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from ffd.compiler.params import Given
-from ffd.compiler.subworkflows.inlining import Child, map_data
+from ffd.compiler.subworkflows.inlining import Child
 from ffd.core.expr import references, renamed
 from ffd.core.spec import CopyTemplate, Param, Task, Template
+from ffd.core.spec_rules.rewriting import map_data
 
 TEMPLATE_INDEX: Final = "n"
 _ITEM_VARIABLES: Final = ("item", "matrix.")

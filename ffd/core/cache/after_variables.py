@@ -6,11 +6,11 @@ import re
 from itertools import pairwise
 from typing import Final
 
-from ffd.compiler.cache import mentions, names_used
-from ffd.compiler.checkpoints.per_item import literal_text
 from ffd.core.expr import ExprError, references
 from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.spec import Task, Template
+from ffd.core.spec_rules.command_text import literal_text
+from ffd.core.spec_rules.task_expressions import mentions, names_used
 
 RUN_VARIABLE: Final = "FFD_AFTER"
 DIRECTORY_VARIABLE: Final = "FFD_AFTER_DIR"

@@ -30,9 +30,6 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ffd.compiler.cache import RUN_DIR, mentions
-from ffd.compiler.script_values import split_variables, yaml_variables
-from ffd.compiler.staging import uses_s3
 from ffd.core.cache.after_variables import names_awaited_run
 from ffd.core.cache.item_identity import ItemIdentity, identity_values, item_identity
 from ffd.core.cache.selected_dicts import selected_orders
@@ -42,6 +39,9 @@ from ffd.core.key_variables import submitter_keys
 from ffd.core.packed_env import image_id, input_uris, map_values, not_confidential
 from ffd.core.roles import role_tasks
 from ffd.core.spec import WHOLE_SNAPSHOT, Task
+from ffd.core.spec_rules.locations import uses_s3
+from ffd.core.spec_rules.script_values import split_variables, yaml_variables
+from ffd.core.spec_rules.task_expressions import RUN_DIR, mentions
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.files.run_inputs import listed_uris, with_run_inputs
 from ffd.core.workflow.live import LiveTask, LiveWorkflow

@@ -16,9 +16,6 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from ffd._portable.command_words import is_source, parse_command
-from ffd.compiler.cache import outputs_read, template_sources
-from ffd.compiler.cache_arguments import VERSION_HINT, uncovered_arguments
-from ffd.compiler.script import command_of
 from ffd.core.cache.reads import WRITES_NOTE
 from ffd.core.cache.result_cache import ResultCache
 from ffd.core.events import Unkeyed
@@ -27,6 +24,9 @@ from ffd.core.expr.key_order import key_lists
 from ffd.core.model import Reads, Result
 from ffd.core.reports import ChangedReads
 from ffd.core.spec import Task, Template
+from ffd.core.spec_rules.cache_arguments import VERSION_HINT, uncovered_arguments
+from ffd.core.spec_rules.command_text import command_of
+from ffd.core.spec_rules.task_expressions import outputs_read, template_sources
 from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.core.workflow.expr_context import ExprContext

@@ -16,9 +16,9 @@ import re
 from collections.abc import Sequence
 from typing import Any, Literal
 
-from ffd.compiler.cache import ITEM, mentions, names_used, sources
 from ffd.core.expr import references
 from ffd.core.spec import Task
+from ffd.core.spec_rules.task_expressions import ITEM, mentions, names_used, sources
 from ffd.core.workflow.same_work import encode
 
 ItemIdentity = Literal["expressions", "values", "index"]

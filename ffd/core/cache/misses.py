@@ -13,7 +13,6 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any, Final
 
-from ffd.compiler.cache_arguments import FILE_NAME_SUFFIX
 from ffd.core.cache.cache_key import has_personal_secrets, origins_of, render_task_or_role, task_fingerprint
 from ffd.core.cache.item_identity import identity_values
 from ffd.core.cache.result_cache import ResultCache
@@ -24,6 +23,7 @@ from ffd.core.model import CacheMiss
 from ffd.core.packed_env import entry_kind
 from ffd.core.roles import role_tasks
 from ffd.core.spec import WHOLE_SNAPSHOT, Task
+from ffd.core.spec_rules.cache_arguments import FILE_NAME_SUFFIX
 from ffd.core.text import some
 from ffd.core.workflow.expr_context import ExprContext, late_params
 from ffd.core.workflow.live import LiveTask, LiveWorkflow

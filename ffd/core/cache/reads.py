@@ -11,11 +11,11 @@ from __future__ import annotations
 from typing import Final
 
 from ffd._portable.command_words import join_path, parse_command
-from ffd.compiler.script import written_paths
 from ffd.core.effects import Launch, Recording
 from ffd.core.model import Reads
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import written_paths
 from ffd.core.workflow.dag import Dag
 
 WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it

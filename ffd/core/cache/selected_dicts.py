@@ -7,11 +7,11 @@ If it gets another order, `hit_checks` rejects the result.
 
 from __future__ import annotations
 
-from ffd.compiler.cache_arguments import expressions_in_data
 from ffd.core.expr import references
 from ffd.core.expr.key_order import has_unsorted_keys, key_lists
 from ffd.core.roles import role_tasks
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template
+from ffd.core.spec_rules.cache_arguments import expressions_in_data
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.live import LiveWorkflow

@@ -15,9 +15,9 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any
 
-from ffd.compiler.cache import names_used
 from ffd.core.cache.cache_key import KEY_BYTES
 from ffd.core.spec import Task
+from ffd.core.spec_rules.task_expressions import names_used
 from ffd.core.workflow.expr_context import ExprContext, late_params
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.same_work import declared_files, encode, program, visible_params

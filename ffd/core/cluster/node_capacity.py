@@ -20,10 +20,10 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from ffd.compiler.gpu_names import matches_any, memory_text
 from ffd.core.cluster.node_problems import withholds_slices
 from ffd.core.model import NOTHING_USED, Node, Place
 from ffd.core.spec import WHOLE_MILLIS, Resources
+from ffd.core.spec_rules.gpu_names import matches_any, memory_text
 
 
 class NodeCapacity:

@@ -17,7 +17,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ffd.compiler.staging import BUCKET_SCHEMES
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
 from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, unkeyed_inputs
@@ -32,6 +31,7 @@ from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.quota.teams import team_of
 from ffd.core.reports import ArtifactsChecked, ChangedReads, ReplicaExited
 from ffd.core.spec import SCHEME, STORED_SCHEME, Task
+from ffd.core.spec_rules.locations import BUCKET_SCHEMES
 from ffd.core.workflow.doubts import of_result
 from ffd.core.workflow.files.artifact_changes import is_reusable
 from ffd.core.workflow.files.registered_artifacts import file_artifacts

@@ -16,8 +16,6 @@ from typing import Final
 
 import msgspec
 
-from ffd.compiler.item_requests import request_of
-from ffd.compiler.scalars import InvalidScalar
 from ffd.core import events as ev
 from ffd.core.expr import ExprError, references, render_text
 from ffd.core.handlers.cache_lookup import look_up
@@ -26,6 +24,8 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Cause
 from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.spec import Request, Task, Template
+from ffd.core.spec_rules.item_requests import request_of
+from ffd.core.spec_rules.scalars import InvalidScalar
 from ffd.core.workflow.expr_context import ExprContext, foreach_values
 from ffd.core.workflow.live import LiveWorkflow
 

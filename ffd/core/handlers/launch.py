@@ -13,8 +13,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.compiler.arithmetic import arithmetic_error
-from ffd.compiler.script_values import executed_script
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cache.after_variables import after_variables
@@ -36,6 +34,8 @@ from ffd.core.packed_env import with_entries
 from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Task
+from ffd.core.spec_rules.arithmetic import arithmetic_error
+from ffd.core.spec_rules.script_values import executed_script
 from ffd.core.workflow.checkpoints.kept import checkpoint_of, upstream_directories
 from ffd.core.workflow.copies.subworkflows import run_subdir
 from ffd.core.workflow.dag import has_queue_timer

@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.scalars import InvalidScalar
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import render_task_or_role
@@ -46,6 +45,7 @@ from ffd.core.scheduler.fit.feasibility import unschedulable_reason
 from ffd.core.scheduler.recovery_holds import restart_keeps_nodes
 from ffd.core.scheduler.retry_placement import can_run_without
 from ffd.core.spec import Task
+from ffd.core.spec_rules.scalars import InvalidScalar
 from ffd.core.state.apply import State
 from ffd.core.state.apply_restart import run_time_left_ms
 from ffd.core.text import did_you_mean, duration_text, some

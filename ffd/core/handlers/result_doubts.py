@@ -6,12 +6,12 @@ import posixpath
 import re
 from typing import Final
 
-from ffd.compiler.script import command_of
 from ffd.core.causes.program_error import KILLED
 from ffd.core.handlers.doubts import raise_doubt
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL, Task
+from ffd.core.spec_rules.command_text import command_of
 from ffd.core.text import some
 from ffd.core.trials.copy_outputs import trial_values
 from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, Doubts, new_doubt

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from ffd.compiler.gpu_names import matches
 from ffd.core.model import Node
+from ffd.core.spec_rules.gpu_names import matches
 
 MAX_CACHED_REQUESTS = 512
 

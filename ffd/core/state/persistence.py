@@ -14,13 +14,13 @@ from typing import Self
 
 import msgspec
 
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.cluster.node_health import NodeMark
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, AttemptId, DurationEstimate, Item, Listing, Node, Rows, Task, TenantRow, Workflow
 from ffd.core.policy import Policy
 from ffd.core.quota.teams import team_of
 from ffd.core.resources import amounts_on
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.core.state.indexes import IndexedState
 from ffd.core.state.node_capacities import set_nodes, sync_node_health
 from ffd.core.workflow.dag import Dag

@@ -16,7 +16,6 @@ from typing import Any
 
 import msgspec
 
-from ffd.compiler.scalars import is_file_path
 from ffd.core.expr import (
     LIMITS,
     Expect,
@@ -33,6 +32,7 @@ from ffd.core.expr.key_order import KeyOrder
 from ffd.core.expr.text import stringify, yaml_text
 from ffd.core.packed_env import entry_value
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
+from ffd.core.spec_rules.scalars import is_file_path
 from ffd.core.text import utc_text
 from ffd.core.workflow.checkpoints.kept import available, value_of
 from ffd.core.workflow.checkpoints.ranking import hidden_items

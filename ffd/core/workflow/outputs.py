@@ -22,10 +22,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY, with_nulls
-from ffd.compiler.staging import STORED_URI
 from ffd.core.limits import Limits
 from ffd.core.model import Attempt
 from ffd.core.spec import OutputType, Task
+from ffd.core.spec_rules.locations import STORED_URI
 
 FIRST_RANK = (0, 0)
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value

@@ -14,10 +14,10 @@ A period of 0 stands for the daemon's retention period, which the command carrie
 
 from __future__ import annotations
 
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Restart, Retry, SetTag, SetTtl
 from ffd.core.model import TERMINAL, Periods
 from ffd.core.spec import Spec
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
 

@@ -21,10 +21,10 @@ from typing import Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 
-from ffd.compiler.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core.expr import references
 from ffd.core.roles import role_tasks
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Affects, GangRole, Need, Task, Template, Text
+from ffd.core.spec_rules.task_expressions import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core.workflow.copies.computed_copies import list_producers
 from ffd.core.workflow.copies.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core.workflow.dag import Dag

@@ -19,7 +19,6 @@ import msgspec
 
 import ffd
 from ffd.api.engine import RepeatFindings
-from ffd.compiler.staging import RunReference
 from ffd.core.cache.entries import CacheEntry
 from ffd.core.commands import (
     Answer,
@@ -49,6 +48,7 @@ from ffd.core.repeats.source_files import SourceFiles, without_source
 from ffd.core.repeats.stored_run import StoredRun, stored_run
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import RunInput, Spec
+from ffd.core.spec_rules.locations import RunReference
 from ffd.core.state.apply import State
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.retries.spec_diff import given_params

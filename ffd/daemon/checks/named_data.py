@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import is_source, join_path, parse_command
 from ffd._portable.logs_and_caches import is_log_or_cache
-from ffd.compiler.script import command_of
 from ffd.core.cache.cache_key import render_task_or_role
 from ffd.core.cache.reads import (
     PACKAGES_NOTE,
@@ -37,6 +36,7 @@ from ffd.core.packed_env import artifact_locations, has_inputs, program_variable
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import command_of
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.files.input_artifacts import input_artifacts

@@ -13,11 +13,11 @@ from typing import Any
 from ffd._portable.command_words import Word, is_source, join_path, parse_command
 from ffd._portable.program_files import FILES_COUNT, locate, used_files
 from ffd.compiler.sbatch import script_candidates
-from ffd.compiler.script import VARIABLE as EXPRESSION_PREFIX
-from ffd.compiler.script import command_of, written_paths
 from ffd.core.effects import Launch, SubmittedFile
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Task, Template
+from ffd.core.spec_rules.command_text import VARIABLE as EXPRESSION_PREFIX
+from ffd.core.spec_rules.command_text import command_of, written_paths
 from ffd.host.file_changes.named_paths import KERNEL_PATHS
 from ffd.host.file_changes.sources import tree_root
 from ffd.host.file_changes.stalls import visit

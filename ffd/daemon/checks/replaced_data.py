@@ -13,11 +13,11 @@ from itertools import islice
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import join_path, parse_command
-from ffd.compiler.script import command_of, written_paths
 from ffd.core.model import Workflow
 from ffd.core.packed_env import has_inputs
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import command_of, written_paths
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
 from ffd.core.workflow.same_work import Inputs, params_of
 from ffd.core.workflow.work_queue.owners import done_count

@@ -27,8 +27,8 @@ from ffd._portable.command_words import (
 )
 from ffd._portable.program_files import has_name
 from ffd._portable.shell_commands import is_script_option, is_shell
-from ffd.compiler.script import VARIABLE as VALUE_PREFIX
 from ffd.core.effects import Launch, RoleLaunch, SubmittedFile
+from ffd.core.spec_rules.command_text import VARIABLE as VALUE_PREFIX
 from ffd.daemon.checks.named_files import launch_words
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.host.atomic_file import replace_file

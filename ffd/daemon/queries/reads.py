@@ -17,11 +17,11 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
-from ffd.compiler.staging import RunReference
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import RunInput
+from ffd.core.spec_rules.locations import RunReference
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended, view_and_free
 from ffd.core.trials.run_results import RunResults, run_results

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.compiler.scalars import NEVER_MS
 from ffd.core.model import Listing
+from ffd.core.spec_rules.scalars import NEVER_MS
 from ffd.host.config.settings import Retention, Settings
 
 PERIOD_NAMES = ("success_ms", "failure_ms")

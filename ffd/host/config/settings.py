@@ -26,9 +26,9 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 
 from ffd._portable.addresses import split_address
-from ffd.compiler.scalars import InvalidScalar, duration_ms, size_bytes
 from ffd.core.cluster.node_health import MAX_FAILURES
 from ffd.core.policy import Policy
+from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms, size_bytes
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal, WrongSettings
 from ffd.host.config import extensions

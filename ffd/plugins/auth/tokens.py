@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from ffd.compiler.scalars import PROJECT
+from ffd.core.spec_rules.scalars import PROJECT
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import Auth, Grant, Permission, Principal
 

@@ -15,9 +15,9 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.item_requests import MAX_GPUS
 from ffd.core.roles import all_role_tasks, map_roles
 from ffd.core.spec import Resources, Spec, Task
+from ffd.core.spec_rules.item_requests import MAX_GPUS
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer, is_within
 

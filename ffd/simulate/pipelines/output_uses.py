@@ -14,11 +14,11 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ffd.compiler.cache import template_sources
-from ffd.compiler.cache_arguments import expressions_in_data
 from ffd.core.expr.lexer import FUNCTIONS, LOOPS, TOKEN
 from ffd.core.packed_env import input_uris
 from ffd.core.spec import Param, Task, Template
+from ffd.core.spec_rules.cache_arguments import expressions_in_data
+from ffd.core.spec_rules.task_expressions import template_sources
 from ffd.core.workflow.dag import Dag
 
 Path = tuple[str | int, ...]

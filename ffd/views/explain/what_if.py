@@ -30,7 +30,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd.compiler.gpu_names import matches_any, request_name
 from ffd.core.cluster.capacity import could_host, mismatch_reason
 from ffd.core.model import AttemptId, Node
 from ffd.core.pages import WhatIfPage
@@ -48,6 +47,7 @@ from ffd.core.scheduler.pending_item import PendingItem, Visibility
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.recovery_plan import plan_holds
 from ffd.core.spec import GangRole, Task
+from ffd.core.spec_rules.gpu_names import matches_any, request_name
 from ffd.core.state.apply import State
 from ffd.core.state.dry_run import DryRun
 from ffd.core.text import did_you_mean

@@ -20,8 +20,8 @@ from support.kubernetes.pod_settings import GIB, request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS
 
 from ffd._runner.sidecar.remainder import format_line
-from ffd.compiler.item_requests import request_of as item_request
 from ffd.core.spec import Resources, Task
+from ffd.core.spec_rules.item_requests import request_of as item_request
 from ffd.daemon import bootstrap
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import load

@@ -9,12 +9,12 @@ from typing import Any
 from ffd.cli.refs import parse
 from ffd.cli.viewing.why import text
 from ffd.compiler import compile_document
-from ffd.compiler.scalars import duration_ms
 from ffd.compiler.source import parse_source
 from ffd.core.commands import Cancel, Cordon, Drain, Retry, SetPriority, SetQuota, SetTenant, Suspend
 from ffd.core.model import Node
 from ffd.core.pages import Explain
 from ffd.core.policy import Policy
+from ffd.core.spec_rules.scalars import duration_ms
 from ffd.core.state.apply import State
 from ffd.errors import Refusal
 from ffd.testing.builders import submit

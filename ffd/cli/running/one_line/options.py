@@ -373,7 +373,7 @@ def _parse_secrets(options: Sequence[str], env: Mapping[str, str]) -> dict[str, 
 
 
 def _check_name(name: str) -> None:
-    from ffd.compiler.scalars import WORKFLOW_NAME
+    from ffd.core.spec_rules.scalars import WORKFLOW_NAME
 
     if not WORKFLOW_NAME.fullmatch(name):
         message = f'"{name}": use at most 63 lower-case letters, digits, - and _, starting with a letter'
@@ -381,7 +381,7 @@ def _check_name(name: str) -> None:
 
 
 def _check_total_timeout(text: str) -> None:
-    from ffd.compiler.scalars import InvalidScalar, duration_ms
+    from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
 
     try:
         is_valid = duration_ms(text) > 0

@@ -12,7 +12,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ffd.compiler.scalars import PROJECT, PROJECT_CHARS
 from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.events import (
     BudgetChanged,
@@ -32,6 +31,7 @@ from ffd.core.quota.budgets import BUDGETS, budgets_after, period_of
 from ffd.core.quota.tenant_rules import TENANT_RULES
 from ffd.core.quota.tenant_tree import UNDECLARED
 from ffd.core.resources import GPUS_PER_USER, RESOURCES
+from ffd.core.spec_rules.scalars import PROJECT, PROJECT_CHARS
 from ffd.errors import Refusal
 
 MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)

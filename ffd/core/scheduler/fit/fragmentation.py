@@ -25,10 +25,10 @@ from collections.abc import Mapping
 import numpy as np
 from numpy.typing import NDArray
 
-from ffd.compiler.gpu_names import matches_any
 from ffd.core.cluster.request_mix import Shape
 from ffd.core.model import Node
 from ffd.core.spec import WHOLE_MILLIS, Resources
+from ffd.core.spec_rules.gpu_names import matches_any
 
 Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]

@@ -17,9 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 
-from ffd.compiler.gpu_names import matches_any, product_key
 from ffd.core.model import Node
 from ffd.core.spec import Resources
+from ffd.core.spec_rules.gpu_names import matches_any, product_key
 
 Models = tuple[str, ...] | None  # GPU models that may be used; None = any
 Kinds = frozenset[int]  # indices into `CapacityArrays.kind_nodes`

@@ -20,10 +20,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.compiler.subworkflows.inlining import map_copy_expressions, map_expressions, template_tasks
 from ffd.core.expr import references, renamed
 from ffd.core.row_parts.expansions import ComputedCopy, Expansions
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Param, Spec, SubworkflowCopy, Task
+from ffd.core.spec_rules.rewriting import map_copy_expressions, map_expressions, template_tasks
 from ffd.core.workflow.dag import ComputedCopies, Dag
 from ffd.core.workflow.interruptible import interruptible
 

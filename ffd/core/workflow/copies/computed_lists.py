@@ -15,13 +15,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.limits import DocumentLimits
-from ffd.compiler.params import value_of
-from ffd.compiler.scalars import NAME, InvalidScalar
-from ffd.compiler.subworkflows.inlining import copy_labels
 from ffd.core.expr import ExprError, Meter
 from ffd.core.row_parts.expansions import ComputedCopy, Expansions
 from ffd.core.spec import CopyTemplate, SubworkflowCopy
+from ffd.core.spec_rules.limits import DocumentLimits
+from ffd.core.spec_rules.param_values import value_of
+from ffd.core.spec_rules.rewriting import copy_labels
+from ffd.core.spec_rules.scalars import NAME, InvalidScalar
 from ffd.core.workflow.copies.computed_copies import copy_prefix, grown_dag, list_producers, run_dag
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.expr_context import ExprContext

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ffd.compiler.cache import has_file_artifacts
 from ffd.core.packed_env import artifact_destination
 from ffd.core.spec import Task
+from ffd.core.spec_rules.task_expressions import has_file_artifacts
 from ffd.core.workflow.files.path_claims import UNIQUE_PATH_HINT
 from ffd.core.workflow.files.registered_artifacts import file_artifacts, may_share, other_copies, shared_directories
 from ffd.core.workflow.live import LiveTask, LiveWorkflow

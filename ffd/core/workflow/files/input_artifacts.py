@@ -16,11 +16,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ffd.compiler.cache import has_file_artifacts
-from ffd.compiler.staging import names_bucket
 from ffd.core.causes.old_messages import lost_inputs_before_0_6
 from ffd.core.effects import Artifact
 from ffd.core.spec import STORED_SCHEME, Task
+from ffd.core.spec_rules.locations import names_bucket
+from ffd.core.spec_rules.task_expressions import has_file_artifacts
 from ffd.core.workflow.files.referenced_tasks import referenced_tasks
 from ffd.core.workflow.files.registered_artifacts import file_artifacts, may_share, shared_directories
 from ffd.core.workflow.files.s3_inputs import copied_artifacts

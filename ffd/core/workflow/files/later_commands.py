@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from ffd._portable.command_words import parse_command
-from ffd.compiler.cache import outputs_read
-from ffd.compiler.script import command_of
 from ffd.core.spec import Task
+from ffd.core.spec_rules.command_text import command_of
+from ffd.core.spec_rules.task_expressions import outputs_read
 from ffd.core.workflow.dag import Dag
 
 TASKS_COUNT: Final = 8  # Only the nearest tasks count.

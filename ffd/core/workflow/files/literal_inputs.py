@@ -14,8 +14,8 @@ import shlex
 from msgspec.structs import replace
 
 from ffd._portable.command_words import join_path, parse_command
-from ffd.compiler.cache import has_file_artifacts
 from ffd.core.effects import Artifact, Launch
+from ffd.core.spec_rules.task_expressions import has_file_artifacts
 from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 

@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.compiler.cache import sources
 from ffd.core.expr import references
 from ffd.core.spec import Task, Template
+from ffd.core.spec_rules.task_expressions import sources
 from ffd.core.workflow.copies.subworkflow_results import variables_behind
 from ffd.core.workflow.live import LiveWorkflow
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from ffd.compiler.cache import has_file_artifacts
 from ffd.core.effects import Artifact
 from ffd.core.spec import Task
+from ffd.core.spec_rules.task_expressions import has_file_artifacts
 from ffd.core.workflow.files.artifact_changes import SHARED, sharing_group
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outputs import stored_elements

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ffd.compiler.staging import RunReference, parse_run_reference, uri_error
 from ffd.core.model import Workflow
 from ffd.core.spec import RUN_SCHEME, Spec
+from ffd.core.spec_rules.locations import RunReference, parse_run_reference, uri_error
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.run_inputs import listed_uris
 from ffd.core.workflow.files.written_paths import OWN, UNKNOWN, planned_inputs

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
-from ffd.compiler.staging import BUCKET_SCHEMES
 from ffd.core.packed_env import artifact_destination, without_entries
 from ffd.core.roles import role_tasks
 from ffd.core.spec import S3_SCHEME, Task
+from ffd.core.spec_rules.locations import BUCKET_SCHEMES
 from ffd.core.workflow.files.artifact_changes import upstream_names
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 

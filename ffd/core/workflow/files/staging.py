@@ -10,8 +10,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.metrics import directory_error
-from ffd.compiler.staging import STORED_URI, uri_error
 from ffd.core.effects import Launch, Staging
 from ffd.core.expr import ExprError
 from ffd.core.model import TERMINAL
@@ -26,6 +24,7 @@ from ffd.core.packed_env import (
     python_request,
     shell_settings,
 )
+from ffd.core.spec_rules.locations import STORED_URI, directory_error, uri_error
 from ffd.core.workflow.files.later_commands import later_commands
 from ffd.core.workflow.files.referenced_tasks import referenced_tasks
 from ffd.core.workflow.files.s3_inputs import expected_checksums, possible_editors

@@ -26,10 +26,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler.cache import input_sources, template_sources
 from ffd.core.expr.lexer import references
 from ffd.core.model import Cause, Workflow
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
+from ffd.core.spec_rules.task_expressions import input_sources, template_sources
 from ffd.core.text import did_you_mean, some
 from ffd.core.workflow.checkpoints.owner import checkpoint_owner
 from ffd.core.workflow.copies.computed_lists import discarded_tasks

@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd.compiler import resolve_params
 from ffd.core.spec import Spec, Task
+from ffd.core.spec_rules.param_values import resolve_params
 from ffd.core.workflow.copies.computed_lists import updated_dag
 from ffd.core.workflow.copies.subworkflows import with_previous_run_dirs
 from ffd.core.workflow.dag import Dag

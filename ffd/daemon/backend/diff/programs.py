@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import zip_longest
 
-from ffd.compiler.staging import STORED_URI
+from ffd.core.spec_rules.locations import STORED_URI
 from ffd.core.text import counted
 from ffd.daemon.backend.diff.report import DIGEST_CHARS, Report
 from ffd.daemon.backend.diff.run_facts import Input, Program, RunFacts

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ffd.compiler.gpu_names import memory_text
 from ffd.core.model import Node
+from ffd.core.spec_rules.gpu_names import memory_text
 from ffd.core.text import counted, some
 from ffd.plugins._runtime.kubernetes.inventory.node_labels import LEVELS, level_labels
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings

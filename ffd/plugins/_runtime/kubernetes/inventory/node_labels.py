@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from ffd.compiler.gpu_names import matches
-from ffd.compiler.scalars import InvalidScalar, size_bytes
+from ffd.core.spec_rules.gpu_names import matches
+from ffd.core.spec_rules.scalars import InvalidScalar, size_bytes
 from ffd.plugins._runtime.gpu_models import product_name
 from ffd.plugins._runtime.kubernetes import gpu_labels
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings

@@ -18,8 +18,8 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
-from ffd.compiler.scalars import GPU_TYPE
 from ffd.core.model import Node
+from ffd.core.spec_rules.scalars import GPU_TYPE
 
 _WORD = re.compile(r"[a-z0-9]+")
 _BRANDS = frozenset({"nvidia", "tesla", "amd"})  # Drivers and clouds differ in whether a product includes these words.

@@ -9,9 +9,10 @@ import math
 import re
 from typing import Any
 
-from ffd.compiler.diagnostics import quote
 from ffd.core.spec import WHOLE_MILLIS
+from ffd.core.spec_rules.quoting import quote
 
+NUMBER = re.compile(r"[-+]?[0-9]{1,15}(\.[0-9]{1,15})?([eE][-+]?[0-9]{1,3})?", re.ASCII)
 NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _RESULT_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,62}")  # such as the key `X_train` of a TypedDict
 WORKFLOW_NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}")

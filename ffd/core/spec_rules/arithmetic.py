@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
-from ffd.compiler.script import REFERENCE, VARIABLE
-from ffd.compiler.shell import COMMAND_START, LOOKBEHIND_CHARS, SUBSTITUTIONS, ShellReader
+from ffd.core.spec_rules.command_text import REFERENCE, VARIABLE
+from ffd.core.spec_rules.shell import COMMAND_START, LOOKBEHIND_CHARS, SUBSTITUTIONS, ShellReader
 
 SHOWN_CHARS = 60
 # A number can have letters, as in 0x1f or 1e-05, but no name starts with a digit.

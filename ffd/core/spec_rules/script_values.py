@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
-from ffd.compiler.script import REFERENCE, VARIABLE
-from ffd.compiler.shell import LOOKBEHIND_CHARS, Place, ShellReader, loop_place
 from ffd.core.expr.text import CONTEXT_CHARS, YAML_FILE, is_yaml_value
+from ffd.core.spec_rules.command_text import REFERENCE, VARIABLE
+from ffd.core.spec_rules.shell import LOOKBEHIND_CHARS, Place, ShellReader, loop_place
 
 YAML_VARIABLE = f"{VARIABLE}YAML_"
 _PLAIN_WORD = re.compile(r"[\w./:=@%+,-]+")
