@@ -21,9 +21,9 @@ from ffd.plugins.store import event_log
 
 
 async def check_against_replay(engine, workflow: int, rng: random.Random) -> None:
-    events = (await engine.story(workflow, "0.0", 10_000)).events
+    events = (await engine.raw_past_events(workflow, "0.0", 10_000)).events
     count = rng.randint(1, 30)
-    assert (await engine.story(workflow, "last", count)).events == events[-count:]
+    assert (await engine.raw_past_events(workflow, "last", count)).events == events[-count:]
     for name in "abc":
         own = [event for event in events if event.task == name]
         over = {event.attempt for event in own if event.kind == "AttemptEnded"}
@@ -80,7 +80,7 @@ async def test_one_item_and_the_last_events_decode_little_of_a_large_run(tmp_pat
         async with logs.follow(engine, logs.LogQuery(workflow=1, task="t", item=300), ApiLimits()) as batches:
             assert [lines.data async for batch in batches for lines in batch.lines] == [b"hi\n"]
         assert decoded == []
-        assert len((await engine.story(1, "last", 10)).events) == 10
+        assert len((await engine.raw_past_events(1, "last", 10)).events) == 10
         assert sum(decoded) < 200
         decoded.clear()
         (page,) = await engine.items(1, "t", 299, 1, history=True)
@@ -89,5 +89,5 @@ async def test_one_item_and_the_last_events_decode_little_of_a_large_run(tmp_pat
         decoded.clear()
         await engine.items(1, "t", 299, 1, history=True)
         assert len(decoded) <= 1
-        await engine.story(1, "0.0", 10_000)
+        await engine.raw_past_events(1, "0.0", 10_000)
         assert sum(decoded) > 2_000

@@ -209,9 +209,9 @@ async def a_workflows_events_are_searched_and_read_backwards(opener: Opener) -> 
         for position in product(range(4), range(12)):
             earlier = [entry for entry in reversed(entries) if (entry.number, entry.index) < position]
             for limit in (1, 9):
-                assert await optional.read_story_backwards(store, position, 1, limit) == earlier[:limit]
+                assert await optional.read_event_log_backwards(store, position, 1, limit) == earlier[:limit]
+            later = await store.read_story(position, workflow=1)
             if supports(store, optional.SupportsEventSearch):
-                later = await store.read_story(position, workflow=1)
                 wanted = [entry for entry in later if ev.subject_of(entry.events[0]).task in ("first", "third")]
                 for limit in (1, 9):
-                    assert await store.search_story(position, 1, limit, [b"first", b"third"]) == wanted[:limit]
+                    assert await store.search_event_log(position, 1, limit, [b"first", b"third"]) == wanted[:limit]
