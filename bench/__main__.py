@@ -53,6 +53,7 @@ BENCHES = (
     "backup",  # A backup of 30,000 workflows, against the database's own tool and cp. `backup 3000` uses fewer.
     "cold_logs",  # Blob store requests a day for 500 slow logs, with and without metric series.
     "log_reads",  # One log of many, searches, tails and 500 MB, against cat and grep. `log_reads 10` is a tenth.
+    "log_writes",  # The cost of thinning progress bars for programs that print at full speed, and what it saves.
     "search",  # `ffd ls -l` and periods among 300,000 workflows, against 30,000. `search 50000` uses fewer.
     "names",  # Selecting a run by its tag, its owner or its success among 100,000 runs, against its handle.
     "postgres",  # Throughput and step latency. `postgres 10000000` tests a large history.

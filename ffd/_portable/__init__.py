@@ -7,5 +7,5 @@ There is no single entry point. Start with the first module of a subject:
     reaching the daemon   `contexts`, `credentials`, `addresses`, `tcp`
     what tasks report     `report_lines`, `keepalive`, `work_queue`
     a command's files     `program_files`, `command_words`, `program_problems`
-    a task's processes    `process_tree`, `stack_signal`, `masker`
+    a task's processes    `process_tree`, `stack_signal`, `masker`, `progress_bars`
 """

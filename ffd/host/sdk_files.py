@@ -37,7 +37,7 @@ UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without
 PRECOMPILED = re.compile(
     r"errors|.*/__init__|_portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
     r"|_portable/address_order|_portable/masker|_portable/non_finite|_portable/report_lines"
-    r"|_portable/tcp|_portable/work_queue"
+    r"|_portable/progress_bars|_portable/tcp|_portable/work_queue"
     r"|_runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
     r"|_runner/artifacts/failure_store"
     r"|_runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"

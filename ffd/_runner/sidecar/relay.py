@@ -27,6 +27,7 @@ from contextlib import suppress
 
 from ffd._portable.masker import Masker, log_masker, secret_values
 from ffd._portable.process_tree import POD_STOP_FILE, ProgramProcesses
+from ffd._portable.progress_bars import POLL_S, BarThinner
 from ffd._portable.report_lines import Failure
 from ffd._runner.checkpoint_loss import LossWatch
 from ffd._runner.sidecar.directory_check import warn_if_unwritable
@@ -44,17 +45,26 @@ RUNTIME_SIGTERM_WAIT_S = 5.0  # The signal normally follows the stop hook within
 
 
 class _Log:
-    """The spool and the container's own log, which both get only masked text."""
+    """The spool and the container's own log, which get the same masked text with thinned progress bars."""
 
     def __init__(self, spool: SpoolWriter, masker: Masker) -> None:
         self._spool = spool
         self._masker = masker
+        self._thinner = BarThinner()
+
+    def timeout_s(self) -> float | None:
+        """Return how soon `write` must be called again, if necessary with no bytes."""
+        return POLL_S if self._thinner.is_holding else None
 
     def write(self, data: bytes) -> None:
-        self._write_masked(self._masker.feed(data))
+        self._write_masked(self._thinner.feed(self._masker.feed(data), time.monotonic()))
+
+    def flush_bars(self) -> None:
+        self._write_masked(self._thinner.flush())
 
     def finish(self) -> None:
-        """Write the end of the output, which was held back because a secret starts in the same way."""
+        """Write what was held back: a progress bar's last state, and an end that is also the start of a secret."""
+        self.flush_bars()
         self._write_masked(self._masker.finish())
 
     def _write_masked(self, data: bytes) -> None:
@@ -201,8 +211,11 @@ def _copy(output: int, exited: int, log: _Log) -> None:
     The wait lets a filter such as `exec > >(tee file)` pass on the program's last lines. Background processes that are
     still running afterwards end with the container.
     """
-    while exited not in select.select([output, exited], [], [])[0]:
-        if not _copy_once(output, log):
+    while exited not in (readable := select.select([output, exited], [], [], log.timeout_s())[0]):
+        if not readable:
+            log.write(b"")
+        elif not _copy_once(output, log):
+            log.flush_bars()  # The program may close its output long before it exits.
             return
     deadline_s = time.monotonic() + LINGER_S
     while True:

@@ -24,7 +24,7 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     launches_count: int = 32  # concurrent launch and stop requests
     barriers_count: int = 1_000  # barriers kept per attempt; completed barriers are evicted when needed
     watch_backlog_count: int = 10_000  # events buffered per subscriber; falling ten times as far behind causes a gap
-    log_bytes: int = 64 << 20  # log size per replica; the middle of a longer log is replaced with a marker
+    log_bytes: int = 1 << 30  # log size per replica, or less if space is short; a longer log loses its middle
     series_bytes: int = 64 << 20  # stored metric points per attempt; beyond this, they are downsampled
     # API limits
     message_bytes: int = 4 << 20  # size of a gRPC message, or of an HTTP body other than a workflow file
@@ -32,7 +32,7 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     code_bytes: int = 64 << 20  # total size of the files in a code snapshot, before compression
     params_bytes: int = 256 << 10  # total size of a workflow's parameters, encoded as JSON
     name_chars: int = 512  # length of a reference, project name, key, label or other short string
-    labels_count: int = 64  # labels per submission
+    labels_count: int = 64  # labels in a workflow file, and in the request that submits it
     schedules_count: int = 10_000  # schedules per top-level project
     submits_count: int = 1_000  # workflow files per SubmitBatch call
     page_count: int = PAGE_COUNT  # entries per page of any list

@@ -22,7 +22,7 @@ from typing import NamedTuple, Protocol
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.host.atomic_file import replace_file
-from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, check_logs
+from ffd.plugins._runtime.log_truncation import Log, LogSpace
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.ports import LogStore
@@ -88,7 +88,7 @@ class LogReceiver:
         self._store = store
         self._hand_over = optional.hand_over_of(store)
         self._root = root
-        self._log_bytes = max(log_bytes, MIN_LIMIT_BYTES)
+        self._space = LogSpace(root, log_bytes)
         self._disk = Disk(is_shared)
         self._logs: dict[Key, OpenLog] = {}
         self._backlog_until_s = 0.0  # The monotonic time at which the backlog's bytes so far are paid for.
@@ -214,6 +214,7 @@ class LogReceiver:
             await self._hand_over.start_collecting(*log.key, is_last_chance=is_last_chance)
         log.position = await self._disk.run(_read_position, _position_path(log))
         log.size_bytes = (await self._store.read(*log.key, -1, 1)).next_offset
+        log.file.is_resumed = log.size_bytes > 0
         if log.position.is_closed:
             log.has_closed.set()
         elif log.size_bytes < log.position.stored_offset:  # A daemon crashed while it marked a gap.
@@ -232,7 +233,7 @@ class LogReceiver:
     async def _append(self, log: OpenLog, data: bytes, at_ms: int) -> None:
         await self._store.write(*log.key, data, at_ms, log.size_bytes)
         log.size_bytes += len(data)
-        await self._disk.run(check_logs, [log.file], self._log_bytes)
+        await self._disk.run(self._space.check, log.file)
 
     async def _save_position(self, log: OpenLog, position: Position) -> None:
         await self._disk.run(_write_position, _position_path(log), position)

@@ -105,7 +105,7 @@ class KubernetesRuntime(PodStreams):
         logs: OffsetLogs,
         settings: KubernetesSettings | None = None,
         tail_bytes: int = 4096,
-        log_bytes: int = 64 << 20,
+        log_bytes: int = 1 << 30,
         logs_dir: Path | None = None,
         python: PythonSettings | None = None,
     ) -> None:

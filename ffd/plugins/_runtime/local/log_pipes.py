@@ -4,19 +4,22 @@
 
 A program may reopen its output by name, as `echo text > /dev/stderr` does. That would truncate a file, but has no
 effect on a pipe. The supervisor outlives the daemon, so the copying continues while no daemon is running. It masks task
-tokens on the way, because a program such as `env` prints them, and reading a log must give no right to write.
+tokens on the way, because a program such as `env` prints them, and reading a log must give no right to write. It
+also thins progress bars.
 
 After `exec > >(tee train.log)`, a script's output passes through a filter, which the script does not wait for. Killing
 the leftover processes at once would lose the last lines, so a filter first gets `FILTER_WAIT_S` to finish. A job
 that was only just forked may not have connected its pipe yet, so it is checked again every `RECHECK_S`.
 
-The supervisor and `mask_secrets` import this module, which may therefore import only the standard library and `masker`.
+The supervisor and `mask_secrets` import this module, which may therefore import only the standard library, `masker` and
+`progress_bars`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import math
 import os
 import resource
 import select
@@ -27,8 +30,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
+    from ffd._portable import progress_bars
     from ffd._portable.masker import TokenMasker
 else:  # The script that imports this module has no package.
+    import progress_bars
     from masker import TokenMasker
 
 # A supervisor that masks what it copies keeps this file locked. It holds the number of pipes that it can open.
@@ -67,6 +72,9 @@ class LogPipes:
         self.lost_bytes: dict[str, int] = {}  # by log, all output that could not be written
         self._readers: dict[str, int] = {}
         self._maskers: dict[int, TokenMasker] = {}  # by pipe
+        self._thinners: dict[int, progress_bars.BarThinner] = {}  # by pipe
+        self._holding: set[int] = set()  # the pipes whose thinner may hold output back
+        self.release_at_s = math.inf  # the monotonic time at which `release_held_output` has work
         self._unmentioned_bytes: dict[int, int] = {}  # by pipe, lost output that no notice in the log mentions yet
         self._large: set[int] = set()
         self._poller = poller
@@ -87,6 +95,7 @@ class LogPipes:
             raise
         self.logs[reader], self._readers[log] = log, reader
         self._maskers[reader] = TokenMasker(token)
+        self._thinners[reader] = progress_bars.BarThinner()
         if len(self._large) < LARGE_PIPES_COUNT and hasattr(fcntl, "F_SETPIPE_SZ"):
             with contextlib.suppress(OSError):
                 fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, LARGE_PIPE_BYTES)
@@ -103,29 +112,54 @@ class LogPipes:
             data = os.read(reader, READ_BYTES)
         except BlockingIOError:
             return False
-        if data or reader in self._unmentioned_bytes:
-            self._append(reader, self._maskers[reader].feed(data))
-        if not data:
-            self._poller.unregister(reader)
-            os.close(reader)
-            self._readers.pop(self.logs.pop(reader), None)
-            self._unmentioned_bytes.pop(reader, None)
-            self._large.discard(reader)
-            del self._maskers[reader]
+        if data:
+            self._thin_and_append(reader, self._maskers[reader].feed(data))
+        else:
+            self._close(reader)
         return bool(data)
+
+    def release_held_output(self) -> None:
+        """Append the states of progress bars that have waited long enough."""
+        if self.release_at_s <= time.monotonic():
+            readers, self._holding = self._holding, set()
+            self.release_at_s = math.inf
+            for reader in readers:
+                self._thin_and_append(reader, b"")
 
     def drain(self, log: str) -> None:
         """Copy all that has been printed to `log` so far."""
         reader = self._readers.get(log)
         for _ in range(DRAIN_READS_COUNT):
             if reader is None or not self.copy(reader):
-                return
+                break
+        if reader is not None and reader in self._holding:
+            self._append(reader, self._thinners[reader].flush())
 
     def add_line(self, log: str, line: str) -> None:
         """Append a line of ffd's own to `log`, after all that has been printed so far. A full disk drops the line."""
         self.drain(log)
         with contextlib.suppress(OSError), open(log, "ab", buffering=0) as file:
             file.write(f"{line}\n".encode())
+
+    def _thin_and_append(self, reader: int, data: bytes) -> None:
+        thinner = self._thinners[reader]
+        now_s = time.monotonic()
+        if data := thinner.feed(data, now_s):
+            self._append(reader, data)
+        if thinner.is_holding:
+            self._holding.add(reader)
+            self.release_at_s = min(self.release_at_s, now_s + progress_bars.POLL_S)
+
+    def _close(self, reader: int) -> None:
+        if reader in self._holding or reader in self._unmentioned_bytes:
+            self._append(reader, self._thinners[reader].flush())
+        self._poller.unregister(reader)
+        os.close(reader)
+        self._readers.pop(self.logs.pop(reader), None)
+        self._unmentioned_bytes.pop(reader, None)
+        self._large.discard(reader)
+        self._holding.discard(reader)
+        del self._maskers[reader], self._thinners[reader]
 
     def _append(self, reader: int, data: bytes) -> None:
         """Append to a log. A full disk must not stop the program, so output is then dropped and a notice follows."""

@@ -5,9 +5,9 @@
 $FFD_SECRET_NAMES lists the environment variables that hold secrets. This script is the replica's main process. It
 reads the program's stdout and stderr from a pipe, so a secret never reaches the log file, even while no daemon is
 running. When the program exits, the script also masks $FFD_OUTPUT and then exits with the program's status.
-Without secrets, it only copies the output and masks task tokens (see `SupervisorClient.encode_start`).
+Without secrets, it only does the supervisor's work of copying the output (see `SupervisorClient.encode_start`).
 
-This script may import only the standard library, `log_pipes`, `masker` and `process_tree`.
+This script may import only the standard library, `log_pipes`, `masker`, `process_tree` and `progress_bars`.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ import os
 import resource
 import select
 import signal
+import stat
 import sys
 import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
-    from ffd._portable import process_tree
+    from ffd._portable import process_tree, progress_bars
     from ffd._portable.masker import Masker, log_masker, mask_file, secret_values
     from ffd.plugins._runtime.local import log_pipes
 else:  # A script has no package.
@@ -30,12 +31,33 @@ else:  # A script has no package.
     sys.path.append(os.path.normpath(f"{sys.path[-1]}/../../../_portable"))
     import log_pipes
     import process_tree
+    import progress_bars
     from masker import Masker, log_masker, mask_file, secret_values
 
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
 # The program receives these signals too, because they are sent to the process group. It decides whether to exit.
 GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+
+
+class Log:
+    """This process's stdout, which gets only masked text. If it is a pipe, the supervisor thins the progress bars."""
+
+    def __init__(self, masker: Masker) -> None:
+        self._masker = masker
+        self._thinner = progress_bars.BarThinner()
+        self._is_piped = stat.S_ISFIFO(os.fstat(1).st_mode)
+
+    def timeout_s(self) -> float | None:
+        """Return how soon `write` must be called again, if necessary with no bytes."""
+        return progress_bars.POLL_S if self._thinner.is_holding else None
+
+    def write(self, data: bytes) -> None:
+        data = self._masker.feed(data)
+        _write_all(data if self._is_piped else self._thinner.feed(data, time.monotonic()))
+
+    def finish(self) -> None:
+        _write_all(self._thinner.flush() + self._masker.finish())
 
 
 def main(program: str, *argv: str) -> None:
@@ -56,14 +78,15 @@ def main(program: str, *argv: str) -> None:
         signal.signal(number, signal.SIG_IGN)
     processes = process_tree.ProgramProcesses(pid)
     signal.signal(signal.SIGTERM, lambda *_: processes.note_sigterm())
-    masker = log_masker(values, os.environ.get("FFD_TOKEN", ""))
-    code = _copy_until_exit(pid, pipe, wakeup, masker)
+    log = Log(log_masker(values, os.environ.get("FFD_TOKEN", "")))
+    code = _copy_until_exit(pid, pipe, wakeup, log)
     processes.note_exit(code)
     while processes.is_stopping():
         select.select((pipe,), (), (), process_tree.POLL_S)
-        _drain(pipe, masker)
+        _drain(pipe, log)
+        log.write(b"")
     os.close(program_end)
-    _copy_rest(pipe, masker)
+    _copy_rest(pipe, log)
     if values:
         mask_file(os.environ["FFD_OUTPUT"], values)
     if code < 0:
@@ -74,13 +97,12 @@ def main(program: str, *argv: str) -> None:
     sys.exit(code)
 
 
-def _copy_until_exit(pid: int, pipe: int, wakeup: int, masker: Masker) -> int:
+def _copy_until_exit(pid: int, pipe: int, wakeup: int, log: Log) -> int:
     """Copy the program's masked output to the log. Return its exit code, or the negated number of its signal."""
     code = None
     while code is None:
-        readable, _, _ = select.select((pipe, wakeup), (), ())
-        if pipe in readable:
-            _log(masker.feed(os.read(pipe, READ_BYTES)))
+        readable, _, _ = select.select((pipe, wakeup), (), (), log.timeout_s())
+        log.write(os.read(pipe, READ_BYTES) if pipe in readable else b"")
         if wakeup in readable:
             os.read(wakeup, READ_BYTES)
             # The main process of a GPU task also adopts the program's orphans, and must reap them.
@@ -89,25 +111,25 @@ def _copy_until_exit(pid: int, pipe: int, wakeup: int, masker: Masker) -> int:
     return code
 
 
-def _copy_rest(pipe: int, masker: Masker) -> None:
+def _copy_rest(pipe: int, log: Log) -> None:
     """Copy what is in the pipe when the program has exited, and what an output filter still passes on."""
-    if _drain(pipe, masker) and os.path.isdir("/proc"):
+    if _drain(pipe, log) and os.path.isdir("/proc"):
         until_s = time.monotonic() + log_pipes.FILTER_WAIT_S
         if _leaves_filter(until_s):
             while (left_s := until_s - time.monotonic()) > 0 and select.select((pipe,), (), (), left_s)[0]:
-                if not _drain(pipe, masker):
+                if not _drain(pipe, log):
                     break
-        _drain(pipe, masker)  # A filter may have finished during the search.
-    _log(masker.finish())
+        _drain(pipe, log)  # A filter may have finished during the search.
+    log.finish()
 
 
-def _drain(pipe: int, masker: Masker) -> bool:
+def _drain(pipe: int, log: Log) -> bool:
     """Copy what the pipe holds. Return whether a process can still write to it."""
     with contextlib.suppress(BlockingIOError):
         for _ in range(DRAIN_READS_COUNT):
             if not (data := os.read(pipe, READ_BYTES)):
                 return False
-            _log(masker.feed(data))
+            log.write(data)
     return True
 
 
@@ -123,7 +145,7 @@ def _leaves_filter(until_s: float) -> bool:
         time.sleep(log_pipes.RECHECK_S)
 
 
-def _log(data: bytes) -> None:
+def _write_all(data: bytes) -> None:
     with contextlib.suppress(OSError):  # A full disk loses log lines, but must not stop the program.
         while data:
             data = data[os.write(1, data) :]

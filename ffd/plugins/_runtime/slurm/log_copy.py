@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from ffd.host.atomic_file import replace_file
-from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, check_logs
+from ffd.plugins._runtime.log_truncation import Log, LogSpace, dropped_range
 from ffd.plugins._runtime.slurm.protocol import Key
 from ffd.plugins._runtime.sparse_files import punch_hole
 
@@ -29,22 +29,13 @@ def read_log(prefix: str, offset: int) -> tuple[int, bytes]:
     try:
         with open(f"{prefix}.log", "rb", buffering=0) as file:
             while True:
-                start, end = dropped = _dropped_range(prefix)
+                start, end = dropped = dropped_range(prefix)
                 begin = end if start <= offset < end else offset
                 data = os.pread(file.fileno(), min(CHUNK_BYTES, start - begin) if begin < start else CHUNK_BYTES, begin)
-                if dropped == _dropped_range(prefix):
+                if dropped == dropped_range(prefix):
                     return begin, data
     except OSError:
         return offset, b""
-
-
-def _dropped_range(prefix: str) -> tuple[int, int]:
-    try:
-        with open(f"{prefix}.dropped", "rb") as file:
-            start, end = map(int, file.read().split())
-    except (FileNotFoundError, ValueError):
-        return 0, 0
-    return start, end
 
 
 class LogCopies:
@@ -52,7 +43,7 @@ class LogCopies:
 
     def __init__(self, store: OffsetLogs, root: str, log_bytes: int) -> None:
         self._store, self._root = store, root
-        self._log_bytes = max(log_bytes, MIN_LIMIT_BYTES)
+        self._space = LogSpace(root, log_bytes)
         self._logs: dict[Key, Log] = {}
 
     async def copy(self, key: Key, source: Source, size_bytes: int) -> None:
@@ -61,18 +52,19 @@ class LogCopies:
         if key not in self._logs:
             if not os.path.exists(f"{prefix}.log"):
                 await self._store.write(*key, b"", _now_ms(), 0)
-            self._logs[key] = Log(f"{prefix}.log", _now_ms(), size_bytes=os.path.getsize(f"{prefix}.log"))
+            copied_bytes = os.path.getsize(f"{prefix}.log")
+            self._logs[key] = Log(f"{prefix}.log", _now_ms(), size_bytes=copied_bytes, is_resumed=copied_bytes > 0)
         log = self._logs[key]
         while (offset := log.size_bytes) < size_bytes:
             begin, data = await source(key, offset)
             if not data:
                 return
             if begin > offset:  # a log has only one dropped range, so this one includes any earlier one
-                start = min(_dropped_range(prefix)[0] or offset, offset)
+                start = min(dropped_range(prefix)[0] or offset, offset)
                 replace_file(f"{prefix}.dropped", f"{start} {begin}".encode(), durable=False)
                 punch_hole(log.path, start, begin)
             await self._store.write(*key, data, _now_ms(), begin)
-            check_logs([log], self._log_bytes)
+            self._space.check(log)
             log.size_bytes = begin + len(data)
 
     def path(self, key: Key) -> str:

@@ -110,7 +110,7 @@ class SlurmRuntime:
         logs: OffsetLogs,
         *,
         settings: SlurmSettings | None = None,
-        log_bytes: int = 64 << 20,
+        log_bytes: int = 1 << 30,
         output_bytes: int = 1 << 20,
         tail_bytes: int = 4 << 10,
         secrets_dir: Path | None = None,

@@ -10,10 +10,11 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ffd._portable.masker import log_masker
+from ffd._portable.progress_bars import BarThinner
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError
 from ffd.plugins._runtime.log_receiver import OffsetLogs
-from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, check_logs
+from ffd.plugins._runtime.log_truncation import Log, LogSpace
 from ffd.plugins._runtime.slurm.node_runtime import refresh
 from ffd.plugins._runtime.slurm.scripts.history import History
 from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
@@ -32,7 +33,7 @@ class Disk:
     def __init__(self, logs: OffsetLogs, logs_dir: str, log_bytes: int) -> None:
         self.logs_dir = logs_dir
         self._logs = logs
-        self._log_bytes = max(log_bytes, MIN_LIMIT_BYTES)
+        self._space = LogSpace(logs_dir, log_bytes)
         self._lock = asyncio.Lock()
 
     async def run(self, work: Callable[..., T], *args: Any) -> T:
@@ -44,7 +45,7 @@ class Disk:
         try:
             async with self._lock:
                 await self._logs.write(attempt, 0, data, now_ms())
-            check_logs([log], self._log_bytes)
+            self._space.check(log)
         except (OSError, FfdError) as error:  # A full disk must not hold back the result.
             _log.warning("cannot write the log of %s: %s", attempt.label(), error)
             return False
@@ -69,7 +70,8 @@ class JobLog:
         self._positions = positions
         self._submitted = submitted
         self._keys = keys
-        self._log = Log(self.path, now_ms())
+        self._log = Log(self.path, now_ms(), is_resumed=bool(positions))
+        self._thinner = BarThinner()
         self._finished: set[tuple[str, int]] = set()  # the label and restart count of each element that is copied
         self._last_path = ""
 
@@ -80,6 +82,8 @@ class JobLog:
         """Append whole lines, so that no key is split between two calls."""
         if self._keys:
             data = log_masker(self._keys).finish(data)
+        # Nothing stays held, because a restarted daemon continues after these bytes.
+        data = self._thinner.feed(data, time.monotonic()) + self._thinner.flush()
         if not await self._disk.append(self._attempt, self._log, data):
             self.has_lost_output = True
 
