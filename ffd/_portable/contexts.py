@@ -349,9 +349,10 @@ def _did_you_mean(text: str, known: Iterable[str]) -> str:
 
 def _parse(path: Path) -> dict[str, Any]:
     from ffd._portable.toml import parse_toml  # imported lazily because there is often no file to parse
+    from ffd._portable.user_files import CONFIG_BYTES, read_limited
 
     try:
-        return parse_toml(path.read_text(encoding="utf-8-sig"))
+        return parse_toml(read_limited(path, CONFIG_BYTES).decode("utf-8-sig"))
     except OSError as error:
         raise Refusal(f"{path}: {error.strerror}", field=str(path)) from None
     except UnicodeDecodeError:

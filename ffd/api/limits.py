@@ -7,7 +7,7 @@ direction.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ffd._portable.contexts import MAX_TOKEN_CHARS
@@ -16,6 +16,7 @@ from ffd.host.config.limits import PAGE_COUNT, Limits
 
 ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
 MAX_AWAITED_RUNS = 100
+MAX_PATH_CHARS = 4_096  # No system opens a longer path.
 MAX_HEADER_BYTES = MAX_TOKEN_CHARS + 64  # the longest token, with the name of its header and its scheme
 
 
@@ -60,6 +61,15 @@ def check_name(text: str, field: str, limits: ApiLimits) -> str:
     if len(text) > limits.name_chars:
         raise limit_exceeded("name_chars", f"{field} is longer than", limits.name_chars)
     return text
+
+
+def check_labels(labels: Mapping[str, str], limits: ApiLimits) -> None:
+    """Raise `Refusal` (`limit`) if there are too many labels, or if a name or a value is too long."""
+    if len(labels) > limits.labels_count:
+        raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
+    for name, value in labels.items():
+        check_name(name, "a label's name", limits)
+        check_name(value, f"the label {name[:40]!r}", limits)
 
 
 def check_non_negative(number: int, field: str) -> int:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ffd._portable.user_files import CONFIG_BYTES, read_limited
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def with_personal_defaults(settings: Settings) -> Settings:
 def read_text(path: str) -> str:
     """Read the --config file as UTF-8. Raise `Refusal` if it cannot be read or decoded."""
     try:
-        return Path(path).read_text(encoding="utf-8")
+        return read_limited(path, CONFIG_BYTES).decode()
     except UnicodeDecodeError:
         raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field="--config") from None
     except OSError as error:

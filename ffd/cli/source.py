@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd._portable.subworkflow_files import used_files
+from ffd._portable.user_files import read_limited, read_stream
 from ffd.cli import exit_codes
 from ffd.core import text as core_text
 from ffd.display import terminal
@@ -51,23 +52,23 @@ def read_source(path: str, code_dir: str = "") -> Source:
     """Read a workflow file and its sub-workflow files. The path `-` means stdin, and `flow.py:NAME` a
     workflow that is written in Python, whose import paths depend on `code_dir`, the value of `--code`.
 
-    Raise `click.FileError` if a file cannot be read.
+    Raise `click.FileError` if a file cannot be read, and `Refusal` if it is too large.
     """
     if path == STDIN:
-        data = sys.stdin.buffer.read()
+        data = read_stream(sys.stdin.buffer, "<stdin>")
         return Source(data, "<stdin>", used_files(data, ""))
     try:
         if match := PYTHON_SOURCE.fullmatch(path):
             from ffd.cli.python_source import build_document
 
-            if b"ffd" not in Path(match[1]).read_bytes():
+            if b"ffd" not in read_limited(match[1]):
                 terminal.say(
                     f"warning: {match[1]} never mentions ffd, but is now executed on this machine to find a workflow; "
                     f"to run it as a job, use `ffd run -- python {shlex.quote(match[1])}`"
                 )
             data = build_document(match[1], match[2] or "", code_dir)
             return Source(data, f"{match[1]}:{match[2] or 'workflow'}", used_files(data, match[1]))
-        data = Path(path).read_bytes()
+        data = read_limited(path)
         return Source(data, path, used_files(data, path))
     except OSError as error:
         suggestion = next(

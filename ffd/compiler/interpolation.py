@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from ffd.compiler.diagnostics import Diagnostics, Path
+from ffd.compiler.diagnostics import MISTAKE, Diagnostics, Path
 from ffd.compiler.mistakes.typography import find_lookalikes
 from ffd.compiler.raw import Scalar
 from ffd.compiler.script import compile_script
@@ -76,6 +76,18 @@ class TextReader:
         if isinstance(text, Template):
             sources = enumerate(text.expressions, 1)
             self.sites += [Site(name, path, source, "any", False, number) for number, source in sources]
+        return text
+
+    def argument(self, name: str, value: Scalar, path: Path) -> Text:
+        """Parse an argument or a variable's value like `text`. Linux starts no program with one above 128 KiB."""
+        text = self.text(name, value, path)
+        limit_bytes = self.limits.expressions.text_bytes
+        if isinstance(value, str) and limit_bytes // 4 < len(value) <= self.limits.string_bytes:
+            literal = "".join(text.parts[::2]) if isinstance(text, Template) else text
+            size_bytes = len(literal.encode(errors="replace"))
+            if size_bytes > limit_bytes:
+                message = f"the string has {size_bytes} bytes, but the maximum is {limit_bytes} (limit text_bytes)"
+                self.faults.add(path, message, hint="pass it in a file, with `files`", code=MISTAKE)
         return text
 
     def _may_add_sites(self, path: Path) -> bool:

@@ -294,7 +294,7 @@ class TaskReader:
             with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
         elif raw.sbatch is not UNSET:
             kind = "sbatch"
-            words = [self.texts.text(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
+            words = [self.texts.argument(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
             argv = tuple(words)
         elif raw.run is not UNSET:
             script, bindings = self.texts.script(name, raw.run, (*path, "run"))
@@ -330,9 +330,9 @@ class TaskReader:
         command = raw.command if raw.command is not UNSET else []
         if not command:
             self.faults.add((*path, "command"), "expected a program and its arguments, got an empty list")
-        argv = [self.texts.text(name, word, (*path, "command", index)) for index, word in enumerate(command)]
+        argv = [self.texts.argument(name, word, (*path, "command", index)) for index, word in enumerate(command)]
         if raw.args is not UNSET:
-            argv += [self.texts.text(name, word, (*path, "args", index)) for index, word in enumerate(raw.args)]
+            argv += [self.texts.argument(name, word, (*path, "args", index)) for index, word in enumerate(raw.args)]
         return tuple(argv)
 
     # --- the other fields ---------------------------------------------------------------------------------------------
@@ -481,7 +481,7 @@ class TaskReader:
                 message = f"${others[0]} is not expanded in `env`: the only variable allowed in this value is `${key}`"
                 hint = "set the variable in the `run` script, or write out the full value"
                 self.faults.add((*path, key), message, hint=hint, warning=True)
-        return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
+        return {key: self.texts.argument(name, child, (*path, key)) for key, child in value.items()}
 
     def _files(self, name: str, value: dict[str, str], path: Path) -> dict[str, Text]:
         """Compile `files`, which maps paths to contents. A path with an expression is validated at launch instead."""

@@ -23,6 +23,11 @@ RUN_WITH_LEASE = (
 )
 
 
+def trial_argv(command: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the arguments that run `command` while they renew the lease."""
+    return ("sh", "-c", RUN_WITH_LEASE, "ffd", *command)
+
+
 class SharedPlaces(NamedTuple):
     """The places where a shell's changes reach the task `ref`. `checkpoint` is "" if the shell has its own copy."""
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from ffd._portable.user_files import read_limited, read_stream
 from ffd.compiler import DocumentLimits, Fault, render
 from ffd.compiler.decoding import read_as
 from ffd.compiler.diagnostics import Diagnostics, TooManyErrors
@@ -96,7 +97,7 @@ def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Par
     validation errors to `errors`. All errors are then raised together as `InvalidInput`.
     """
     try:
-        data = sys.stdin.buffer.read() if path == STDIN else Path(path).read_bytes()
+        data = read_stream(sys.stdin.buffer, path) if path == STDIN else read_limited(path)
     except OSError as error:
         raise Refusal(f"{path}: {error.strerror or error}", field=path) from None
     parsed = parse_source(data, path)

@@ -8,6 +8,7 @@ from random import Random
 from zoneinfo import ZoneInfo
 
 import anyio
+import msgspec
 import pytest
 from msgspec.structs import replace
 from support.daemon.notice_site import run_threads_inline
@@ -357,6 +358,35 @@ async def check_waiting_run(path):
         path.write_bytes(valid)
         assert await site.runner.fire_due()
         assert await site.outcomes() == ["started"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "limit"),
+    [
+        ({"labels": {f"k{number}": "v" for number in range(65)}}, "labels_count"),
+        ({"labels": {"k": "v" * 513}}, "name_chars"),
+        ({"labels": {"k" * 513: "v"}}, "name_chars"),
+        ({"tasks": {"a": {"command": ["true", "a" * 140_000]}}}, "text_bytes"),
+    ],
+)
+def test_a_stored_schedule_fires_above_a_limit_that_refuses_a_new_one(fields: dict[str, object], limit: str):
+    run(lambda: check_schedule_above_limit(fields, limit))()
+
+
+async def check_schedule_above_limit(fields: dict[str, object], limit: str):
+    site = Site()
+    site.set_time(NEW_YEAR_MS + 30_000)
+    large = replace(SHORT, source=msgspec.json.encode({"tasks": {"a": {"run": "a"}}} | fields), filename="w.json")
+    async with site.serving():
+        with pytest.raises(Refusal, match=limit):
+            await site.set("* * * * *", large)
+        with pytest.MonkeyPatch.context() as earlier:
+            earlier.setattr("ffd.api.submit.review.Review.refuse_mistake", lambda *_: None)
+            await site.set("* * * * *", large)
+        await anyio.sleep(60)
+        page = await site.schedules.get(replace(site.access(), verb="get_schedule"), "s", "")
+        assert [each.outcome for each in page.history] == ["started"]
+        assert limit in page.history[0].detail
 
 
 @run

@@ -140,7 +140,7 @@ def test_artifact_output_contains_its_location(workdir: Path) -> None:
 @pytest.mark.full
 def test_submit_accepts_large_dicts_and_single_line_json(workdir: Path) -> None:
     """A generated workflow is subject to the daemon's limits, not to the SDK's size limit for an output."""
-    big = {"name": "big", "tasks": {"a": {"run": "true"}, "b": {"run": "true", "env": {"TEXT": "x" * 600_000}}}}
+    big = {"name": "big", "tasks": {"a": {"run": "true"}, "b": {"run": "true", "files": {"text": "x" * 600_000}}}}
     big["tasks"]["c"] = big["tasks"]["b"]  # type: ignore[index]
     assert ffd.submit(big).handle.startswith("big.")
     assert ffd.submit(json.dumps(FAILING)).wait().state == "failed"

@@ -24,10 +24,10 @@ from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.replica_access import Command, Connection, Process, TerminalSize
 from ffd.proto.ffd.v1 import exec_grpc
 from ffd.proto.ffd.v1 import exec_pb2 as pb
+from ffd.protocol.exec_command import check_command
 from ffd.protocol.gang_roles import lead_ranks
 
 SHELL = ("/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
-COMMAND_BYTES = 64 << 10  # Kubernetes receives the command in a URL
 _PATH_BYTES = 4096
 MAX_TERMINAL_CELLS = 0xFFFF  # in each direction
 TERM = re.compile(r"[\w.+-]{1,64}", re.ASCII)
@@ -198,11 +198,7 @@ async def _audit(access: Access, running: RunningAttempt, detail: str) -> None:
 
 
 def _command_of(request: pb.ExecRequest) -> Command:
-    if sum(len(word.encode()) + 1 for word in request.argv) > COMMAND_BYTES:
-        hint = "pass a long script on standard input"
-        raise Refusal(f"the command is longer than {COMMAND_BYTES >> 10} KiB", code="limit", hint=hint)
-    if any("\0" in word for word in request.argv) or request.argv[:1] == [""]:
-        raise Refusal("the command must start with a program's name and must not contain a NUL character")
+    check_command(request.argv)
     has_terminal = request.HasField("terminal")
     if request.all_ranks and (has_terminal or not request.argv):
         raise Refusal("all_ranks requires a command, and cannot be combined with a terminal", field="all_ranks")

@@ -25,6 +25,7 @@ from ffd.api.access import Access
 from ffd.api.auth import inherited_env
 from ffd.api.auth.roles import subject_warnings
 from ffd.api.auth.user_names import case_warnings
+from ffd.api.limits import MAX_PATH_CHARS, check_labels
 from ffd.api.submit import unkeyed_files as unkeyed
 from ffd.api.submit.capability_warnings import RESOLVED_BY_CODE
 from ffd.api.submit.code_snapshots import SnapshotReader, missing_snapshot_error
@@ -137,6 +138,7 @@ class Review(msgspec.Struct):
     async def find_mistakes(self, compiled: CompiledFile) -> tuple[str, ...]:
         """Return the warnings about a stored definition's certain mistakes. This asks for no permission."""
         self._add_compiler_warnings(compiled)
+        self._check_sizes()
         await self._check_scripts(compiled.scripts)
         await self._check_starts()
         return tuple(warning for warning in self.warnings if warning.startswith(WOULD_BE_REFUSED))
@@ -146,6 +148,7 @@ class Review(msgspec.Struct):
         submission = self.submission
         engine = self.access.engine
         self._add_compiler_warnings(compiled)
+        self._check_sizes()
         self._check_arithmetic()
         await self._check_policy(compiled)
         if self.uses_snapshot and not submission.code and not submission.dry_run:
@@ -201,6 +204,15 @@ class Review(msgspec.Struct):
             self.doubts += await old_checkpoint_doubts(*snapshot, self.spec)
         self.doubts = unaccepted(self.doubts, self.spec)
         self.warnings += tuple(doubt_text(doubt.task, (), doubt.text) for doubt in self.doubts)
+
+    def _check_sizes(self) -> None:
+        """Check the directory and the workflow file's labels. The request has the same limits for its own labels."""
+        if len(self.submission.base_dir) > MAX_PATH_CHARS:
+            self.refuse_mistake(Refusal(f"base_dir is longer than {MAX_PATH_CHARS:,} characters", field="base_dir"))
+        try:
+            check_labels(self.spec.labels, self.access.limits)
+        except Refusal as refusal:
+            self.refuse_mistake(refusal)
 
     def _add_compiler_warnings(self, compiled: CompiledFile) -> None:
         """Add the warnings about the file and about the runtime, except those that the code snapshot resolves."""

@@ -22,7 +22,7 @@ import msgspec
 from ffd.api.access import Access, Change
 from ffd.api.auth import inherited_env
 from ffd.api.connections.rate_limits import RateLimits
-from ffd.api.limits import ApiLimits, check_after, check_name, limit_exceeded
+from ffd.api.limits import ApiLimits, check_after, check_labels, check_name, limit_exceeded
 from ffd.api.submit import run_keys
 from ffd.api.submit.code_snapshots import SnapshotReader, check_code_fields, code_request
 from ffd.api.submit.earlier_checkpoints import EarlierCheckpoints
@@ -317,11 +317,7 @@ class Submitter:
         if "\0" in submission.base_dir:
             raise Refusal("base_dir must not contain a NUL character", field="base_dir")
 
-        if len(submission.labels) > limits.labels_count:
-            raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
-        for name, value in submission.labels.items():
-            check_name(name, "labels", limits)
-            check_name(value, "labels", limits)
+        check_labels(submission.labels, limits)
 
         check_code_fields(submission)
         check_name(submission.key, "key", limits)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ffd._portable.user_files import has_content, read_limited, read_stream
 from ffd.cli import exit_codes, output
 from ffd.cli.capacity.quota_checks import fetch_quota_warnings
 from ffd.cli.session import ClientCommand, Session, pass_session
@@ -62,7 +63,7 @@ def export(session: Session, file: str, force: bool) -> None:
 
 def _write_files(files: dict[Path, bytes], force: bool) -> None:
     for path, content in files.items():
-        if not force and path.is_file() and path.read_bytes() != content:
+        if not force and path.is_file() and not has_content(path, content):
             raise Refusal(f"{path} exists, so nothing was written", code="conflict", hint="add --force to replace it")
     for path, content in files.items():
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -150,14 +151,11 @@ def schema() -> None:
 
 def _read(file: str) -> PolicyFile:
     from ffd.cli.policy.file import PolicyFile
-    from ffd.compiler import DocumentLimits
 
-    size = DocumentLimits().source_bytes + 1  # The parser reports a file that is too large.
     if file == STDIN:
-        return PolicyFile(sys.stdin.buffer.read(size), "<stdin>")
+        return PolicyFile(read_stream(sys.stdin.buffer, "<stdin>"), "<stdin>")
     try:
-        with open(file, "rb") as stream:
-            data = stream.read(size)
+        data = read_limited(file)
     except OSError as error:
         raise click.FileError(file, error.strerror or str(error)) from None
     return PolicyFile(data, file)

@@ -168,6 +168,10 @@ def _run_trial(
     """Run `command` in a new shell, once the user knows what the shell shares with `target`."""
     from ffd.cli.debugging.shell_trial import Trial, confirm_shared_places
     from ffd.client.shell_client import review_trial
+    from ffd.protocol.exec_command import check_command
+    from ffd.protocol.trial import trial_argv
+
+    check_command(trial_argv(command))
 
     async def review(client: Client) -> tuple[Submission, Target | None, SharedPlaces]:
         origin = None

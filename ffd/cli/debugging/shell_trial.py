@@ -22,7 +22,7 @@ from ffd.core.model import TERMINAL
 from ffd.display import formatting, terminal
 from ffd.errors import FfdError, Refusal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
-from ffd.protocol.trial import RUN_WITH_LEASE, SharedPlaces
+from ffd.protocol.trial import SharedPlaces, trial_argv
 
 if TYPE_CHECKING:
     from ffd.cli.session import Session
@@ -101,7 +101,7 @@ class Trial:
         if page := await opened.wait():
             return await opened.report_end(page)
         replica = pb.ReplicaRef(ref=ref, task=TASK, attempt=opened.attempt)
-        argv = ("sh", "-c", RUN_WITH_LEASE, "ffd", *self._command)
+        argv = trial_argv(self._command)
         try:
             await self._wait_for_commands(replica, shell.handle)
             code = await run_command(self._client, pb.ExecRequest(replica=replica, argv=argv), self._has_input)

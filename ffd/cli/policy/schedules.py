@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd._portable.subworkflow_files import used_files
+from ffd._portable.user_files import read_limited
 from ffd.api.operations import timetables
 from ffd.api.operations.schedules import NAME
 from ffd.cli.policy.syntax import KEEP, RawSchedule
@@ -98,8 +99,7 @@ def _read_files(path: str) -> tuple[bytes, dict[str, bytes]]:
     if not os.path.isfile(path):
         raise Refusal(f"there is no file {path}", hint="the path is relative to the policy file")
     try:
-        with open(path, "rb") as file:
-            source = file.read(DocumentLimits().source_bytes + 1)  # The compiler reports a file that is too large.
+        source = read_limited(path)
         return source, used_files(source, path)
     except OSError as error:
         raise Refusal(f"cannot read {error.filename or path}: {error.strerror or error}") from None

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from pathlib import Path
 
 import msgspec
 
 from ffd._portable.subworkflow_files import used_files
+from ffd._portable.user_files import has_content
 from ffd.cli.running.stored_graph import check_graph, is_built_from_python
 from ffd.cli.running.submit import report_snapshot
 from ffd.client.client import Client
@@ -66,7 +66,7 @@ def _ignored_edits(archive: Archive, source: bytes, filename: str, directory: st
     `source` is the stored workflow file, and `filename` is its path in `directory`, or "" if it is not there.
     """
     edited = []
-    if filename and Path(filename).read_bytes() != source:
+    if filename and not has_content(filename, source):
         edited.append(os.path.relpath(filename, directory))
     for path, text in used_files(source, filename or os.path.join(directory, "")).items():
         relative = os.path.relpath(path, directory)

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from ffd._portable.subworkflow_files import ENDINGS
+from ffd._portable.user_files import has_content
 from ffd.cli.source import COMMAND_SOURCE
 
 if TYPE_CHECKING:
@@ -105,10 +106,8 @@ def _choose_name(filename: str, used: list[str]) -> str:
 def write_new(directory: str, name: str, content: bytes) -> str:
     """Write a file without replacing another one, and return its name. If `name` is taken, it gets a prefix."""
     while os.path.lexists(path := os.path.join(directory, name)):
-        if os.path.isfile(path):
-            with open(path, "rb") as existing:
-                if existing.read() == content:
-                    return name
+        if os.path.isfile(path) and has_content(path, content):
+            return name
         name = os.path.join(os.path.dirname(name), f"submitted-{os.path.basename(name)}")
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, "xb") as file:

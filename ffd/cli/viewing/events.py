@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import EventPage, PublicEvent
 
 START = "0.0"  # the beginning of the event log
+MARK_CHARS = 1_000  # far more than an event ID
 POSITION_PATTERN = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # an event ID or a commit number
 FORMATS = click.option(
     "-o",
@@ -138,7 +139,8 @@ def _read_mark(path: Path | None) -> str:
     if path is None:
         return ""
     try:
-        position = path.read_text().strip()
+        with path.open(encoding="utf-8") as file:
+            position = file.read(MARK_CHARS).strip()
     except FileNotFoundError:
         return ""
     except (OSError, UnicodeDecodeError) as error:

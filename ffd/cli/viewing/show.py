@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 REASONS_COUNT = 10  # maximum number of listed workflows whose pending reason is fetched
 UNASKED_REASON = "see ffd why"  # shown for the other waiting workflows
+LISTED_DESCRIPTION_CHARS = 4_096  # A workflow file's description can have a million.
 EXIT_CODE = re.compile(r"^exit code \d+: ")
 PAGE_SIZE = 500  # workflows fetched per request
 STATES = ("accepted", "waiting", "running", "suspended", "succeeded", "failed", "cancelled")
@@ -130,7 +131,8 @@ def _fit_reason(page: WorkflowPage, text: str, width: int) -> str:
 
 
 def _description(page: WorkflowPage) -> str:
-    return f"{page.description}: {page.command}" if page.command else page.description
+    text = f"{page.description}: {page.command}" if page.command else page.description
+    return text if len(text) <= LISTED_DESCRIPTION_CHARS else f"{text[:LISTED_DESCRIPTION_CHARS]}…"
 
 
 def task_columns(shortens_nodes: bool = False) -> list[Column]:

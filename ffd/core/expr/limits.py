@@ -46,7 +46,7 @@ class ExprLimits(msgspec.Struct, frozen=True):
     # Scalars, lists and maps in a computed result. Nulls do not count, and a variable alone is exempt. The result can
     # be 64 levels deep, counting the innermost value.
     result_nodes: int = 200_000
-    # Rendered size of an argument, variable or path with an expression, and of a string in `with` that has more than a
+    # Size of an argument, a variable, or a path with an expression, and of a string in `with` that has more than a
     # single expression.
     text_bytes: int = 128 * 1024 - 1_024
     # Total size of the rendered `files` of one attempt, or of each of its gang roles. It is checked only if the task

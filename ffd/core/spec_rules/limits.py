@@ -37,7 +37,7 @@ class DocumentLimits(msgspec.Struct, frozen=True, kw_only=True):
     fanout_items_count: int = 100_000  # Items per task from `matrix` or a literal `foreach` list.
     params_count: int = 1_000  # Parameters per workflow file.
     outputs_count: int = 1_000  # Declared outputs per task. It may declare as many artifacts in addition.
-    string_bytes: int = 1 << 20  # Characters in a script, an argument, or a string in `env`, `files` or `with`.
+    string_bytes: int = 1 << 20  # Characters in a script, a description, or a string in `files` or `with`.
     retries_count: int = 10_000  # Highest allowed value of `retry.max`.
     replicas_count: int = 100_000  # Replicas per gang. On Kubernetes, `FFD_HOSTS` allows about 2,500 per gang role.
     # Size of a workflow's parameter names and values as one JSON object, including defaults and the parameters of
