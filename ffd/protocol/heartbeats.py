@@ -111,7 +111,7 @@ class Receiver:
     async def __anext__(self) -> Any:
         try:
             while (message := await self._stream.recv_message()) is not None:
-                if not self._has_heartbeats or message.ByteSize():
+                if not self._has_heartbeats or message.ListFields() or message.ByteSize():  # Sizing encodes it all.
                     return message
         except AssertionError:  # grpclib raises this if the stream ends in the middle of a message
             raise StreamTerminatedError(CUT_OFF) from None
