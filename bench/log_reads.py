@@ -10,23 +10,31 @@ import os
 import resource
 import subprocess
 import sys
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
 import anyio
 
-from bench.daemon import Daemon, daemon, document
+from bench.daemon import Daemon, daemon, document, scratch
 from bench.table import show, verdict
 
 ROUNDS_COUNT = 3
 LINE_BYTES = 101
 BAR_STATE_BYTES = 94
-REPLICA_BYTES = 50_000_000  # below `limits.log_bytes`, so that nothing is truncated
 FFD = (sys.executable, "-m", "ffd.cli.main")
 FOLLOW = "import ffd, sys; sum(1 for _ in ffd.run(sys.argv[1]).follow())"
-BAR = 'for i in range({count}): print(f"\\r{{i:06d}}/{count} " + "#" * 79, end="")'
+TRAINING = """
+import random, sys
+line = "20:15:07 INFO trainer: step {:7d} loss={:.6f} lr=3.0e-4 grad_norm={:.4f} tokens/s=48210 mfu=0.41\\n"
+block = "".join(line.format(step, random.random(), random.random()) for step in range(10_000))
+for _ in range(int(sys.argv[1]) // len(block)):
+    sys.stdout.write(block)
+"""
+# The bar is printed at once, because ffd would thin one that is drawn step by step.
+BAR = 'print("".join(f"\\r{{i:06d}}/{count} " + "#" * 79 for i in range({count})), end="")'
 
 
 class Comparison(NamedTuple):
@@ -56,6 +64,16 @@ class Cost(NamedTuple):
 def virtual_daemon() -> AbstractAsyncContextManager[Daemon]:
     """Start a daemon for `one_item`, `many_logs`, `project_search` and `last_events`."""
     return daemon("--runtime", "virtual", "--pretend", "64x8:H100")
+
+
+@asynccontextmanager
+async def local_daemon() -> AsyncIterator[Daemon]:
+    """Start a daemon for `long_log`, `progress_bar` and `throughput`, which truncates none of their logs."""
+    with scratch() as directory:
+        config = Path(directory, "ffd.toml")
+        config.write_text(f"[limits]\nlog_bytes = {2 << 30}\n")
+        async with daemon("--config", str(config), inside=directory) as server:
+            yield server
 
 
 def cost_of(server: Daemon, command: Sequence[str], rounds_count: int = ROUNDS_COUNT) -> Cost:
@@ -134,7 +152,7 @@ async def project_search(server: Daemon, count: int) -> list[Comparison]:
 
 
 async def long_log(server: Daemon, size_bytes: int) -> list[Comparison]:
-    """Read one log of `size_bytes` with the SDK's `follow()`, and its last half with `--tail`. Needs a local daemon."""
+    """Read one log of `size_bytes` with the SDK's `follow()`, and its last half with `--tail`."""
     count = size_bytes // LINE_BYTES
     run = await finished_runs(server, f"long-{count}", {"t": {"run": f"seq -f %0100g {count}"}})
     baseline = "ffd logs", cost_of(server, (*FFD, "logs", run)).total_s
@@ -147,7 +165,7 @@ async def long_log(server: Daemon, size_bytes: int) -> list[Comparison]:
 
 
 async def progress_bar(server: Daemon, size_bytes: int) -> list[Comparison]:
-    """Read the last lines of a log to which a progress bar has written `size_bytes`. Needs a local daemon."""
+    """Read the last lines of a log to which a progress bar has written `size_bytes`."""
     count = size_bytes // BAR_STATE_BYTES
     run = await finished_runs(
         server, f"bar-{count}", {"t": {"command": [sys.executable, "-c", BAR.format(count=count)]}}
@@ -158,11 +176,9 @@ async def progress_bar(server: Daemon, size_bytes: int) -> list[Comparison]:
 
 
 async def throughput(server: Daemon, size_bytes: int) -> list[Comparison]:
-    """Print and search logs of `size_bytes` in all, less the cost of a log of one line. Needs a local daemon."""
-    items_count = -(-size_bytes // REPLICA_BYTES)
-    lines_count = size_bytes // items_count // LINE_BYTES
+    """Print and search a log of `size_bytes`, less the cost of a log of one line."""
     short = await finished_runs(server, f"short-{size_bytes}", {"t": {"run": "echo"}})
-    task = {"foreach": list(range(items_count)), "run": f"yes $(seq -f %0100g 1) | head -n {lines_count}"}
+    task = {"command": [sys.executable, "-c", TRAINING, str(size_bytes)]}
     earlier = set(server.state.glob("runs/**/*.log"))
     run = await finished_runs(server, f"wide-{size_bytes}", {"t": task})
     files = [str(path) for path in set(server.state.glob("runs/**/*.log")) - earlier]
@@ -195,7 +211,7 @@ async def run(divisor: int) -> None:
             _show_ratios(await many_logs(server, 4_000 // divisor, 200 // divisor, is_fanout=is_fanout), 1.3)
         others = [*await project_search(server, 200 // divisor), *await last_events(server, 10_000 // divisor)]
         show([_row(each) for each in others])
-    async with daemon() as server:
+    async with local_daemon() as server:
         _show_ratios(await long_log(server, 200_000 * LINE_BYTES // divisor), 1.5)
         _show_ratios(await progress_bar(server, 37_000_000 // divisor), 1.5)
         _show_ratios(await throughput(server, 500_000_000 // divisor), 8)

@@ -38,6 +38,8 @@ FROM_THE_BEGINNING = "0.0"
 OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
 COLD_NOTICE = b"[ffd] this log was moved to a cold store; start a daemon with the same [cold_logs] and [archive]\n"
 WAITING = "waiting"  # the `dropped_reason` of output that is only delayed
+# A long log that has its turn is read in this many chunks at once. Much larger messages no longer fit the CPU's cache.
+BATCH_CHUNKS_COUNT = 4
 IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
 
@@ -197,10 +199,14 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
     try:
         async with anyio.create_task_group() as group, receive:
             group.start_soon(follower.run)
-            yield _batches(receive, cursor, limits.log_chunk_bytes * limits.log_buffer_count)
+            yield _batches(receive, cursor, _batch_bytes(limits))
             group.cancel_scope.cancel()
     except BaseExceptionGroup as errors:
         raise only_error(errors) from None
+
+
+def _batch_bytes(limits: ApiLimits) -> int:
+    return limits.log_chunk_bytes * min(BATCH_CHUNKS_COUNT, limits.log_buffer_count)
 
 
 _Message = LogLines | AttemptId | FfdError  # log output, a fully delivered attempt, or a fatal error
@@ -396,11 +402,11 @@ class _Follower:
         while self._backlog:
             reading, rank = self._backlog.popleft()
             turn, sent = None, anyio.Event()
-            if reading.exited or not self._query.follow:
+            if is_in_order := reading.exited or not self._query.follow:
                 turn, self._last_in_order = self._last_in_order, sent
             if reading.previous is not None:
                 await reading.previous.delivered.wait()
-            async with closing(self._read_replica_log(reading, rank)) as output:
+            async with closing(self._read_replica_log(reading, rank, is_in_order)) as output:
                 async for lines in output:  # the first chunk is read ahead, which hides the latency of a cold store
                     await _wait_for(turn)
                     await self._send.send(lines)
@@ -419,7 +425,9 @@ class _Follower:
         reading.previous = None
         reading.delivered.set()
 
-    async def _read_replica_log(self, reading: _AttemptProgress, rank: int) -> AsyncIterator[LogLines]:
+    async def _read_replica_log(
+        self, reading: _AttemptProgress, rank: int, is_in_order: bool
+    ) -> AsyncIterator[LogLines]:
         """Yield one replica's log until the attempt ends.
 
         Output is normally sent in complete lines. A partial line is sent only if it fills a whole chunk, the program
@@ -445,6 +453,8 @@ class _Follower:
             if lines is not None:
                 yield lines
                 offset, paused = lines.next_offset, False
+                if is_in_order:
+                    chunk_bytes = _batch_bytes(self._limits)
             elif not chunk.eof:
                 offset = chunk.next_offset
             elif ended:

@@ -38,7 +38,8 @@ from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.write_coalescing import CoalescingProtocol
 
 PING_POLL_S = 0.25
-FRAME_BYTES = 256 << 10  # With the default of 16 KiB, handling frames is most of the cost of a long log.
+# Frames of the default 16 KiB are most of the cost of a long log. On a slow link, large ones look like silence.
+LOCAL_FRAME_BYTES = 256 << 10
 
 
 class StreamRefused(StreamTerminatedError):
@@ -64,7 +65,8 @@ class _Protocol(CoalescingProtocol):
         self._now_s = asyncio.get_running_loop().time
         h2 = self.connection._connection
         h2.encoder = _PlainEncoder()  # no header has been sent yet
-        h2.update_settings({SettingCodes.MAX_FRAME_SIZE: FRAME_BYTES})
+        if isinstance(transport.get_extra_info("peername"), str):  # a Unix socket
+            h2.update_settings({SettingCodes.MAX_FRAME_SIZE: LOCAL_FRAME_BYTES})
         # If a later h2 lacks this table, GOAWAY closes the connection, and the calls are retried as after any loss.
         handlers = getattr(h2, "_frame_dispatch_table", {})
         if GoAwayFrame in handlers:

@@ -188,7 +188,7 @@ async def test_since_skips_older_lines(engine: ScriptedEngine) -> None:
 
 
 async def test_long_and_unterminated_lines_are_split_into_chunks(engine: ScriptedEngine) -> None:
-    limits = ApiLimits(log_chunk_bytes=10)
+    limits = ApiLimits(log_chunk_bytes=10, log_buffer_count=1)
     engine.add_task(1, "a")
     data = b"short\n" + b"x" * 35 + b"\n\n\xff\xfe\x00 no newline"
     run(engine, AttemptId(1, "a", 0, 1), data)

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from ffd.cli.viewing.logs import Printer, Stream
 from ffd.display import terminal
 from ffd.errors import PluginError, Refusal
+from ffd.protocol.log_text import lines_that_may_match
 
 if TYPE_CHECKING:
-    from ffd.client.client import Client
+    from ffd.client.client import Client, LogLines
     from ffd.core.pages import TaskPage, WorkflowPage
 
 PAGE_COUNT = 100  # workflows fetched per request
@@ -96,13 +97,20 @@ async def run(client: Client, search: Search) -> None:
 
 
 async def _search_workflow(client: Client, ref: str, search: Search, printer: MatchPrinter) -> None:
-    """Print one workflow's matching lines."""
-    printer.tasks = {task.name: task async for task in client.all_tasks(ref)}
+    """Print one workflow's matching lines. Fetch its tasks, which name the logs, only if something may print."""
     batches = client.follow_log(ref, since_at_ms=search.since_at_ms, until_at_ms=search.until_at_ms, follow=False)
     async with aclosing(cast("AsyncGenerator[object]", batches)):  # `take` raises at the limit.
         async for batch in batches:
-            printer.take(batch.lines)
+            if printer.tasks or any(_may_print(lines, search.pattern) for lines in batch.lines):
+                printer.tasks = printer.tasks or {task.name: task async for task in client.all_tasks(ref)}
+                printer.take(batch.lines)
     printer.end()
+
+
+def _may_print(lines: LogLines, pattern: re.Pattern[bytes]) -> bool:
+    if lines.dropped_bytes or lines.dropped_reason or not lines.data.endswith(b"\n"):
+        return True
+    return bool(lines_that_may_match(lines.data, pattern))
 
 
 async def _workflows(client: Client, search: Search) -> AsyncIterator[WorkflowPage]:
