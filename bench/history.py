@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from bench.daemon import document, scratch
 from bench.table import show, verdict
-from ffd.cli.viewing.logs import LINE_GUESS_BYTES
+from ffd.cli.viewing.log_tail import LINE_GUESS_BYTES
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.daemon.jobs.retention import Retention

@@ -9,6 +9,7 @@ import pytest
 from support.cli.cli_network import Ffd, Network
 
 from ffd.api.http.log_route import _matches_in
+from ffd.cli.viewing import log_tail
 from ffd.cli.viewing import logs as command
 from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.protocol.log_text import find_text, last_redraw, lines_that_may_match
@@ -69,8 +70,8 @@ class Log:
 @pytest.mark.parametrize("seed", range(4))
 def test_a_whole_log_and_its_tail(ffd: Ffd, network: Network, monkeypatch, seed: int) -> None:
     rng = random.Random(seed)
-    monkeypatch.setattr(command, "LINE_GUESS_BYTES", 2)
-    monkeypatch.setattr(command, "LINE_GUESS_GROWTH", 2)
+    monkeypatch.setattr(log_tail, "LINE_GUESS_BYTES", 2)
+    monkeypatch.setattr(log_tail, "LINE_GUESS_GROWTH", 2)
     for _ in range(40):
         log = Log(network, rng, replicas := rng.choice([1, 2]))
         monkeypatch.setattr(command.Query, "batches", log.batches)

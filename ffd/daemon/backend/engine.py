@@ -26,7 +26,7 @@ from ffd.core.commands import (
     Retry,
     Submit,
 )
-from ffd.core.handlers.preconditions import no_task, scope_of
+from ffd.core.handlers.preconditions import scope_of
 from ffd.core.model import AttemptId, Rows
 from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage, RunPage
 from ffd.core.pages import (
@@ -49,7 +49,6 @@ from ffd.core.repeats.stored_run import StoredRun, stored_run
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import RunInput, Spec
 from ffd.core.spec_rules.locations import RunReference
-from ffd.core.state.apply import State
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.retries.spec_diff import given_params
 from ffd.daemon.backend import awaited_runs, deferred, restarts
@@ -102,7 +101,7 @@ from ffd.protocol.removal_shapes import FileRemoval, Removal
 from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
 from ffd.protocol.shapes import EventBatch, SnapshotHead, StoragePage, WatchPage
 from ffd.views import overview, workflows
-from ffd.views.attempts import ItemLogs, item_logs
+from ffd.views.attempts import ItemLogs
 from ffd.views.overview import sees_nothing
 from ffd.views.shell_source import ShellSource, shell_source
 
@@ -323,7 +322,7 @@ class DaemonEngine(TaskCalls, TenantReads):
     async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
         """List the tasks that follow the task named `after`. Raise `Refusal` if `after` names an unknown task."""
         now_ms = self._deps.clock.wall_ms
-        pages = await self._read_task(
+        pages = await self.require_leader().reads.read_task(
             workflow,
             after,
             lambda state: workflows.task_pages(state, workflow, after, limit, now_ms()),
@@ -344,7 +343,7 @@ class DaemonEngine(TaskCalls, TenantReads):
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False, state: str = ""
     ) -> list[ItemPage]:
         progress, now_ms = self.require_leader().ephemeral.progress(workflow), self._deps.clock.wall_ms
-        pages = await self._read_task(
+        pages = await self.require_leader().reads.read_task(
             workflow,
             task,
             lambda data: workflows.item_pages(data, workflow, task, after, limit, progress, now_ms(), state),
@@ -359,14 +358,14 @@ class DaemonEngine(TaskCalls, TenantReads):
         return await deferred.explanations.with_history(self.require_leader(), workflow, task, pages)
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
-        return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
+        return await self.require_leader().reads.read_task(
+            workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item)
+        )
 
     async def item_logs(self, workflow: int, task: str, item: int) -> ItemLogs:
-        token = str(self.require_leader().publisher.number)
-        logs = await self._read_task(workflow, task, lambda state: item_logs(state, workflow, task, item, token))
-        if logs.item < 0 or logs.attempts is not None:
-            return logs
-        return await self.require_leader().reads.histories.complete(workflow, task, logs)
+        return await self.require_leader().reads.item_logs(
+            workflow, task, item, str(self.require_leader().publisher.number)
+        )
 
     async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
         if self._series is None:
@@ -437,7 +436,7 @@ class DaemonEngine(TaskCalls, TenantReads):
         return await restarts.with_old_checkpoints(self._deps, term, self.runs_dir, workflow, page)
 
     async def shell_source(self, workflow: int, task: str, item: int) -> ShellSource:
-        return await self._read_task(
+        return await self.require_leader().reads.read_task(
             workflow, task, lambda state: shell_source(state.workflows[workflow], task, item), may_be_none=True
         )
 
@@ -473,20 +472,6 @@ class DaemonEngine(TaskCalls, TenantReads):
         return await deferred.explanations.complete(
             self.require_leader(), self._deps.logs, page, workflow, task, item, now_ms
         )
-
-    async def _read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
-        """Check that the workflow has a task named `task`, and return the result of calling `view(state)`.
-
-        Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
-        """
-
-        def checked(state: State) -> T:
-            live = state.workflows[workflow]
-            if task not in live.tasks and (task or not may_be_none):
-                raise no_task(live.row.handle, task, live.dag.names)
-            return view(state)
-
-        return await self.require_leader().reads.read(workflow, checked)
 
     async def nodes(
         self, after: str = "", limit: int = 1000, contains: str = "", is_visible: Callable[[str], bool] = sees_nothing

@@ -17,6 +17,7 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
+from ffd.core.handlers.preconditions import no_task
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage
@@ -32,6 +33,7 @@ from ffd.daemon.queries.unranked_metrics import unranked_metrics
 from ffd.daemon.write_path.commits import Commits
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery, WorkflowHistory
+from ffd.views.attempts import ItemLogs, item_logs
 from ffd.views.listed_metrics import MeasuredTask, has_few_items, listed_metrics, measured_tasks
 from ffd.views.listed_outputs import listed_outputs
 from ffd.views.workflows import page_of, workflow_page
@@ -127,6 +129,27 @@ class Reads:
         if state is self._ended.get(workflow):
             return await anyio.to_thread.run_sync(view, state)
         return await anyio.to_thread.run_sync(view_and_free, view, state)  # safe because this state is not shared
+
+    async def read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
+        """Do the work of `read` after checking that the workflow has a task named `task`.
+
+        Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
+        """
+
+        def checked(state: State) -> T:
+            live = state.workflows[workflow]
+            if task not in live.tasks and (task or not may_be_none):
+                raise no_task(live.row.handle, task, live.dag.names)
+            return view(state)
+
+        return await self.read(workflow, checked)
+
+    async def item_logs(self, workflow: int, task: str, item: int, token: str) -> ItemLogs:
+        """Do the work of `Engine.item_logs`. `token` is the current position in the event log."""
+        logs = await self.read_task(workflow, task, lambda state: item_logs(state, workflow, task, item, token))
+        if logs.item < 0 or logs.attempts is not None:
+            return logs
+        return await self.histories.complete(workflow, task, logs)
 
     async def read_in_thread(self, workflow: int, view: Callable[[State], T]) -> T:
         """Do the work of `read` for a slow `view`. It gets the stored rows, even of an unfinished workflow."""
