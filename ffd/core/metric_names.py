@@ -1,4 +1,4 @@
-"""Name metrics, and find those that only repeat another one, as `api/web/static/metric-copies.js` does.
+"""Name metrics, and find those that only repeat another one.
 
 The points in a numbered TensorBoard directory are reported twice, as `PPO_1/reward` and as `reward`. The first is
 redundant unless another directory, such as `PPO_2`, also feeds `reward`.
@@ -7,7 +7,7 @@ redundant unless another directory, such as `PPO_2`, also feeds `reward`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -38,6 +38,17 @@ def distinct_metrics(items: Iterable[Mapping[str, object]]) -> list[str]:
         copies = {found[0] for plain, found in sources.items() if len(found) == 1 and values[found[0]] == values[plain]}
         names += [name for name in values if name not in copies]
     return list(dict.fromkeys(names))
+
+
+def redundant_metrics(items: Sequence[Mapping[str, object]]) -> list[str]:
+    """Return the names that `distinct_metrics` omits."""
+    return sorted({name for values in items for name in values} - set(distinct_metrics(items)))
+
+
+def may_have_redundant(names: Iterable[str]) -> bool:
+    """Return whether any of these metrics could repeat another one, so that their values are worth comparing."""
+    known = set(names)
+    return any(plain != name and plain in known for name in known for plain in _plain_names(name))
 
 
 def distinct_curves(curves: Iterable[Series]) -> list[str]:

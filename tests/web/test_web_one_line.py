@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 
 import pytest
-from support.curves.metric_copies import CASES
 from support.curves.ranked_sweep import run_jobs
 from support.forked_cli import run_ffd
 from support.web import chromium, web_daemon
@@ -60,12 +59,3 @@ def test_a_work_queue_shows_how_many_values_are_done(site, page):
 def test_the_map_has_a_cell_for_each_gpu(site, page):
     page.goto(f"{site}/cluster")
     assert page.locator(".rack i").bounding_box()["height"] == 4 * 10
-
-
-def test_the_pages_hide_the_same_metrics_as_the_cli(site, page):
-    page.goto(f"{site}/runs")
-    script = """async (items) => {
-        const { redundantMetrics } = await import(new URL("metric-copies.js", document.querySelector("script").src));
-        return [...redundantMetrics(items.map((item) => new Map(Object.entries(item))))];
-    }"""
-    assert [page.evaluate(script, items) for items, _ in CASES] == [hidden for _, hidden in CASES]

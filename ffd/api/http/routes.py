@@ -24,6 +24,7 @@ from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.diff_route import DIFF_ROUTE
 from ffd.api.http.export_routes import EXPORT_ROUTES
 from ffd.api.http.log_route import LOG_ROUTES
+from ffd.api.http.item_routes import ITEM_ROUTES
 from ffd.api.http.notice_route import NOTICE_ROUTE
 from ffd.api.http.page_routes import OVERVIEW_ROUTES, PROVIDERS_ROUTE
 from ffd.api.http.ranking_route import RANKING_ROUTE
@@ -122,16 +123,6 @@ async def tasks(call: Call) -> schemas.TaskList:
         pages = [msgspec.structs.replace(page, outputs={}) if page.fanout else page for page in pages]
     pages, more = call.truncate(pages, size)
     return schemas.TaskList(pages, pages[-1].name if more else None)
-
-
-async def items(call: Call) -> schemas.ItemList:
-    size = page_size(call.query.limit, call.access.limits)
-    query = call.query
-    pages = await call.access.items(
-        call.path["id"], query.project, call.path["task"], query.after, size, query.history, query.state or ""
-    )
-    pages, more = call.truncate(pages, size)
-    return schemas.ItemList(pages, pages[-1].item if more else None)
 
 
 async def attempts(call: Call) -> schemas.AttemptList:
@@ -466,10 +457,7 @@ ROUTES: tuple[Route, ...] = (
         "GET", W + "/{id}/tasks", "tasks", "List a workflow's tasks in definition order", tasks, schemas.TaskList,
         schemas.ListTasks,
     ),
-    Route(
-        "GET", W + "/{id}/tasks/{task}/items", "items", "List the items of a task", items, schemas.ItemList,
-        schemas.ListItems,
-    ),
+    *ITEM_ROUTES,
     Route(
         "GET", W + "/{id}/tasks/{task}/attempts", "attempts", "List the attempts of an item", attempts,
         schemas.AttemptList, schemas.OfItem,

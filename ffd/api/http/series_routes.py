@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Any
 
 import msgspec
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Int, Scope
 from ffd.api.operations import series
+from ffd.core.metric_names import distinct_curves, may_have_redundant
 from ffd.protocol.series_shapes import NonFinite, Series, SeriesPage, SeriesQuery
+
+COMPARED_POINTS_COUNT = 8  # of each curve, to find those that repeat another one
 
 
 class ReadSeries(Scope):
@@ -30,6 +34,7 @@ class ReadSeries(Scope):
         to_step: Select only the points up to and including this step.
         smoothing: Return the moving average of all points with this weight, from 0 to below 1, as in TensorBoard.
             Downsampling then keeps the mean of each range of steps.
+        redundant: Also name the metrics that only repeat another one, such as `PPO_1/loss` for `loss`.
     """
 
     task: str = ""
@@ -43,6 +48,7 @@ class ReadSeries(Scope):
     from_step: Int | None = None
     to_step: Int | None = None
     smoothing: float = 0.0
+    redundant: bool = False
 
 
 class JsonSeries(Series, frozen=True, kw_only=True):
@@ -55,13 +61,22 @@ class JsonSeriesPage(SeriesPage, frozen=True, kw_only=True):
     """Part of the selected series. Repeat the request with `after` set to `next` until that is missing."""
 
     series: tuple[JsonSeries, ...] = ()
+    redundant: tuple[str, ...] = ()
 
 
 async def read_series(call: Call) -> JsonSeriesPage:
     fields = asdict(call.query)
     project, names = fields.pop("project"), fields.pop("name")
-    page = await series.read(call.access, call.path["id"], project, SeriesQuery(names=names, **fields))
-    return JsonSeriesPage(**{**asdict(page), "series": tuple(map(_for_json, page.series))})
+    finds_redundant = fields.pop("redundant")
+    read = partial(series.read, call.access, call.path["id"], project)
+    query = SeriesQuery(names=names, **fields)
+    page = await read(query)
+    redundant: set[str] = set()
+    if finds_redundant and may_have_redundant(page.names):
+        curves = (await read(replace(query, names=(), points=COMPARED_POINTS_COUNT, raw=False))).series
+        redundant = {curve.name for curve in curves} - set(distinct_curves(curves))
+    fields = asdict(page) | {"series": tuple(map(_for_json, page.series))}
+    return JsonSeriesPage(**fields, redundant=tuple(sorted(redundant)))
 
 
 def _for_json(one: Series) -> JsonSeries:

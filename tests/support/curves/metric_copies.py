@@ -1,4 +1,4 @@
-"""The metrics of some items, and the names that the CLI and the web pages both hide."""
+"""The metrics of some items, and the names that are hidden."""
 
 CASES = [
     ([{"a/top5": 1, "Env-v1/PPO_1/a/top5": 1}], ["Env-v1/PPO_1/a/top5"]),

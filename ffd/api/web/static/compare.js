@@ -5,7 +5,6 @@ import { curvesPanel, sourcesOfRun } from "./curves.js";
 import { diffPanel } from "./diff.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
-import { withoutCopies } from "./metric-copies.js";
 import { href, param, query, refHref, remember } from "./router.js";
 import { readTasks } from "./run-data.js";
 import { badge, card, checkbox, color, empty, incompleteCell, link, note, ready, swatch, table, valueCell } from "./widgets.js";
@@ -124,14 +123,14 @@ async function readSubject(ref, index, runs, signal) {
     const sources = sourcesOfRun(run, tasks).map((source) => ({ ...source, prefix, suffix, color: color(index) }));
     return { ref, label: prefix, description, command, marks, state: format.runState(run), took: format.took(run), values, sources };
   }
-  /** @type {Api.ItemList} */
-  const { items: [item] } = await get(url`workflows/${run.id}/tasks/${task}/items`, { after: Number(number) - 1, limit: 1, history: true }, signal);
+  /** @type {Api.ItemTable} */
+  const { items: [item], redundant_metrics = [] } = await get(url`workflows/${run.id}/tasks/${task}/items`, { after: Number(number) - 1, limit: 1, history: true }, signal);
   const label = `${prefix}/${task}[${number}]`;
   if (!item) return { ref, label, state: "not found", took: "", values, marks, sources: [] };
   const isParam = (/** @type {string} */ name) => runs.some((each) => Object.hasOwn(each.params ?? {}, name));
   for (const [name, value] of Object.entries(format.variables(item))) values.set(isParam(name) ? `${name} (item)` : name, value);
   for (const [name, value] of Object.entries(item.outputs ?? {})) values.set(`${task}.${name}`, value);
-  addLastReports(item, { values, marks });
+  addLastReports(item, redundant_metrics, { values, marks });
   const source = { run: run.id, task, item: item.item, isLive: !format.hasEnded(item.state), prefix, suffix, color: color(index) };
   return { ref, label, description, command, marks, state: item.state, took: item.ran_ms ? format.duration(item.ran_ms) : "", values, sources: [source] };
 }
@@ -151,13 +150,13 @@ async function addListedScores({ id, project, archived }, { values, marks }, sig
   }
 }
 
-/** Add a trial's last metrics, under the names that they would have as outputs. @param {Api.ItemPage} item @param {Pick<Subject, "values" | "marks">} subject */
-function addLastReports(item, { values, marks }) {
+/** Add a trial's last metrics, under the names that they would have as outputs. @param {Api.ItemPage} item @param {string[]} redundant @param {Pick<Subject, "values" | "marks">} subject */
+function addLastReports(item, redundant, { values, marks }) {
   const hasSucceeded = item.state === "succeeded";
   const earlier = hasSucceeded ? [] : (item.attempts ?? []).map((attempt) => attempt.progress);
-  for (const [name, value] of Object.entries(withoutCopies(Object.assign({}, ...earlier, item.progress)))) {
+  for (const [name, value] of Object.entries(Object.assign({}, ...earlier, item.progress))) {
     const column = `${item.task}.${name.toLowerCase().replace(/[^a-z0-9_]/g, "_")}`;
-    if (values.has(column) || typeof value !== "number" || ["step", "total"].includes(name)) continue;
+    if (values.has(column) || !(typeof value === "number" || value instanceof format.LongInteger) || ["step", "total", ...redundant].includes(name)) continue;
     values.set(column, value);
     // With a warning, a successful trial may lack the output because it diverged after this report.
     if (!hasSucceeded || item.warning) marks.set(column, INCOMPLETE);

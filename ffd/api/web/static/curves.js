@@ -6,7 +6,6 @@ import { get, poll, url } from "./api.js";
 import { Chart } from "./chart.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
-import { prefixedNames, redundantMetrics } from "./metric-copies.js";
 import { numberParam, param, remember } from "./router.js";
 import { checkbox, color, empty, note } from "./widgets.js";
 
@@ -14,7 +13,7 @@ import { checkbox, color, empty, note } from "./widgets.js";
  * The curves of a run, of a task or of an item. A comparison sets `prefix`, `suffix` and `color`.
  * @typedef {{run: number, task?: string, item?: number, isLive: boolean, prefix?: string, suffix?: string, color?: string}} Source
  */
-/** @typedef {{source: Source, series: Api.JsonSeries[], names: string[], notes: string[]}} Result */
+/** @typedef {{source: Source, series: Api.JsonSeries[], names: string[], redundant: string[], notes: string[]}} Result */
 
 const REFRESH_MS = 10_000;
 const MAX_CHARTS = 12;
@@ -45,11 +44,10 @@ export function curvesPanel(signal, getSources, isUse = false) {
   /** @type {Result[]} */
   let smoothed = [];
   const allNames = () => [...new Set(results.flatMap((result) => result.names))];
-  /** The metrics that only repeat another one. @type {Set<string>} */
-  let copies = new Set();
+  const isCopy = (/** @type {string} */ name) => results.every((each) => each.redundant.includes(name) || !each.names.includes(name));
   function matchingNames() {
     const found = allNames().filter((name) => name.toLowerCase().includes(param("metric").toLowerCase()));
-    const distinct = found.filter((name) => !copies.has(name));
+    const distinct = found.filter((name) => !isCopy(name));
     return distinct.length ? distinct : found;
   }
   const shownNames = () => matchingNames().slice(0, MAX_CHARTS);
@@ -93,9 +91,8 @@ export function curvesPanel(signal, getSources, isUse = false) {
   const { errors, refresh } = poll(signal, async () => {
     const sources = getSources();
     const read = (/** @type {string[]} */ names, /** @type {number} */ points, smoothing = 0) =>
-      Promise.all(sources.map((source) => readSource(source, { name: names, points, use: isUse, smoothing: smoothing || "" }, signal)));
+      Promise.all(sources.map((source) => readSource(source, { name: names, points, use: isUse, smoothing: smoothing || "", redundant: !smoothing }, signal)));
     if (!shownNames().length) results = await read([""], 8); // No metric has this name, so only the names come back.
-    if (prefixedNames(allNames()).size) copies = redundantCurves(await read([], 8));
     const names = shownNames();
     const isCrowded = sources.length > 8 || (sources.some((each) => each.task && each.item === undefined) && !sources[1]);
     const [points, smoothing] = [isCrowded ? 200 : 600, Math.min(0.99, numberParam("smoothing") ?? 0)];
@@ -133,7 +130,7 @@ function curveControls(draw, refresh, reset) {
 /** @param {Source} source @param {import("./router.js").Params} params @param {AbortSignal} signal @returns {Promise<Result>} */
 async function readSource(source, params, signal) {
   /** @type {Result} */
-  const result = { source, series: [], names: [], notes: [] };
+  const result = { source, series: [], names: [], redundant: [], notes: [] };
   const selection = { task: source.task, item: source.item, from_step: numberParam("from"), to_step: numberParam("to") };
   let after = "";
   for (let count = 0; count < MAX_PAGES; count++) {
@@ -141,26 +138,13 @@ async function readSource(source, params, signal) {
     const page = await get(url`workflows/${source.run}/metrics`, { ...params, ...selection, after }, signal);
     result.series.push(...(page.series ?? []));
     result.names.push(...(page.names ?? []));
+    result.redundant.push(...(page.redundant ?? []));
     result.notes.push(...(page.warnings ?? []));
     after = page.next ?? "";
     if (!after || new Set(result.series.map(labelOf)).size >= MAX_ITEMS) break;
   }
   if (after) result.notes.push(`Only the first items of ${source.task ?? "the run"} are plotted. To plot others, select them under Items and compare them.`);
   return result;
-}
-
-/** @param {Result[]} results */
-function redundantCurves(results) {
-  /** @type {Map<string, Map<string, string>>} */
-  const items = new Map();
-  for (const { source, series } of results) {
-    for (const each of series) {
-      const key = `${source.run}/${labelOf(each)}`;
-      const curves = items.get(key) ?? new Map();
-      items.set(key, curves.set(each.name, format.json([each.steps, each.values])));
-    }
-  }
-  return redundantMetrics([...items.values()]);
 }
 
 /** @param {Api.JsonSeries} series */

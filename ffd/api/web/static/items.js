@@ -4,7 +4,6 @@ import { get, poll, url } from "./api.js";
 import { Selection } from "./compare.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
-import { redundantMetrics } from "./metric-copies.js";
 import { hasObjective, inRankedOrder, rankingCard, readRanking } from "./ranking.js";
 import { go, href, numberParam, param } from "./router.js";
 import { badge, card, incompleteCell, link, menu, note, table, valueCell } from "./widgets.js";
@@ -32,7 +31,7 @@ export function itemsPanel(signal, subject) {
   const selection = new Selection(draw);
   const sort = param("sort");
   const first = numberParam("first") ?? 0; // an item's index or, in a sorted table, a position
-  /** @type {Api.ItemList} */
+  /** @type {Api.ItemTable} */
   let page;
   /** @type {import("./ranking.js").Ranked | undefined} */
   let ranking;
@@ -45,7 +44,7 @@ export function itemsPanel(signal, subject) {
     const onchange = (/** @type {{target: HTMLInputElement}} */ event) => go({ first: event.target.value });
     /** @param {string} text @param {number} start */
     const turn = (text, start) => h("button", { type: "button", "data-key": text, onclick: () => go({ first: start }) }, text);
-    const fields = fieldsOf(subject, page.items, ranking);
+    const fields = fieldsOf(subject, page, ranking);
     const by = fields.find((field) => field.key === sort) ?? fields[0];
     let rows = page.items;
     if (sort) rows = sorted(rows, by, Boolean(param("desc")));
@@ -72,12 +71,12 @@ export function itemsPanel(signal, subject) {
     const isFinal = format.hasEnded(subject.run.state); // The run may end while the response is on its way.
     const history = (subject.task.item_count ?? 1) <= MAX_ITEMS_WITH_METRICS;
     ranking = await readRanking(subject.run, subject.task, signal);
-    /** @type {Api.ItemList} */
+    /** @type {Api.ItemTable} */
     let read = { items: [], next: isOrdered() ? -1 : first - 1 };
     do {
       const params = { after: read.next ?? -1, limit: isOrdered() ? READ_COUNT : PAGE_COUNT, state: param("state"), history };
-      const { items, next } = await get(url`workflows/${subject.run.id}/tasks/${subject.task.name}/items`, params, signal);
-      read = { items: [...read.items, ...items], next };
+      const { items, next, redundant_metrics = [] } = await get(url`workflows/${subject.run.id}/tasks/${subject.task.name}/items`, params, signal);
+      read = { items: [...read.items, ...items], next, redundant_metrics: [...read.redundant_metrics ?? [], ...redundant_metrics] };
     } while (isOrdered() && read.next !== null && read.items.length < MAX_SORTED_ITEMS);
     page = read;
     draw();
@@ -91,8 +90,8 @@ function label(item) {
   return `${item.task}[${item.item}]`;
 }
 
-/** @param {import("./task.js").Subject} subject @param {Api.ItemPage[]} items @param {Api.Ranking} [ranking] @returns {Field[]} */
-function fieldsOf({ run, task }, items, ranking) {
+/** @param {import("./task.js").Subject} subject @param {Api.ItemTable} page @param {Api.Ranking} [ranking] @returns {Field[]} */
+function fieldsOf({ run, task }, { items, redundant_metrics = [] }, ranking) {
   /** @param {(item: Api.ItemPage) => Record<string, unknown> | undefined} read */
   const namesIn = (read) => [...new Set(items.flatMap((item) => Object.keys(read(item) ?? {})))];
   /** @param {string} kind @param {string[]} names @param {(item: Api.ItemPage, name: string) => unknown} read @returns {Field[]} */
@@ -108,13 +107,12 @@ function fieldsOf({ run, task }, items, ranking) {
   /** @param {Field} field @returns {Field} */
   const withIncomplete = (field) => (field.key !== `result.${objective}` ? field
     : { ...field, cell: (item) => (incomplete.has(item.item) ? incompleteCell(incomplete.get(item.item), objective) : field.cell(item)) });
-  const copies = redundantMetrics(items.map((item) => new Map(Object.entries(item.progress ?? {}))));
-  const metrics = namesIn((item) => item.progress).filter((name) => !NOT_METRICS.includes(name) && !outputs.includes(name) && !copies.has(name));
+  const metrics = namesIn((item) => item.progress).filter((name) => ![...NOT_METRICS, ...outputs, ...redundant_metrics].includes(name));
   /** @param {Api.ItemPage} item */
   const ranMs = (item) => (item.state === "running" && item.since_at_ms ? Date.now() - item.since_at_ms : item.ran_ms);
   /** @param {Api.ItemPage} item */
   const notes = ({ cause, warning, is_checkpoint_released, progress: { step, total, status } = {} }) => [
-    format.causeText(cause) || warning || format.progress({ step, total, ...(status && { status }) }),
+    format.causeText(cause, task.replicas) || warning || format.progress({ step, total, ...(status && { status }) }),
     is_checkpoint_released && "checkpoint released",
   ].filter(Boolean).join("; ");
   return [

@@ -28,9 +28,9 @@ const MAX_FOLLOWED_LINES = 5_000;
 const MAX_LAG_READS = 16; // A log that grows by more pages than this between two refreshes is rejoined at its end.
 const REFRESH_MS = 2_000;
 
-/** @param {AbortSignal} signal @param {import("./task.js").Subject} subject @param {number} item */
-export function logPanel(signal, subject, item) {
-  return param("search") && param("rank") === "all" ? gangPanel(signal, subject, item) : rankPanel(signal, subject, item);
+/** @param {AbortSignal} signal @param {import("./task.js").Subject} subject @param {number} item @param {number} rank */
+export function logPanel(signal, subject, item, rank) {
+  return param("search") && param("rank") === "all" ? gangPanel(signal, subject, item) : rankPanel(signal, subject, item, rank);
 }
 
 /** @param {AbortSignal} signal @param {import("./task.js").Subject} subject @param {number} item */
@@ -53,16 +53,14 @@ function gangPanel(signal, subject, item) {
   };
 }
 
-/** @param {AbortSignal} signal @param {import("./task.js").Subject} subject @param {number} item */
-function rankPanel(signal, subject, item) {
+/** @param {AbortSignal} signal @param {import("./task.js").Subject} subject @param {number} item @param {number} rank */
+function rankPanel(signal, subject, item, rank) {
   const [search, offset, attempt] = [param("search"), numberParam("offset"), numberParam("attempt")];
   const before = search || offset !== undefined ? undefined : numberParam("before");
   const isFollowing = !search && offset === undefined && before === undefined;
   const matchAt = search || offset === undefined ? undefined : numberParam("at");
   let hasShownMatch = matchAt === undefined;
   let spanBytes = isFollowing ? TAIL_BYTES : PAGE_BYTES; // how far back from its end the page starts
-  const blamed = subject.task.fanout || subject.task.cause?.task && subject.task.cause.task !== subject.task.name ? -1 : subject.task.cause?.tail_rank ?? subject.task.cause?.rank;
-  const rank = numberParam("rank") ?? (attempt ? 0 : Math.max(0, blamed ?? 0));
   const [lines, lastLine] = [h("div"), h("div")];
   const view = h("div", { class: "log", tabindex: 0, role: "region", "aria-label": "Log" }, lines, lastLine);
   const [menus, footer] = [h("div", { class: "contents" }), h("div", { class: "buttons pager" })];
@@ -167,10 +165,12 @@ function logMenus(subject, attempt, rank) {
   const attempts = item?.attempts ?? [];
   const chosen = attempts.find((each) => each.attempt === attempt) ?? attempts.at(-1);
   const roles = (item ?? task).roles ?? [];
+  const marks = new Map([[subject.failedRanks?.[chosen?.attempt ?? 0], ", failed first"], [chosen?.cause?.rank, ", failed"]]);
   /** @type {[number, string][]} */
   const ranks = Array.from({ length: replicasCount(subject, chosen?.attempt) }, (_, each) => {
     const role = roles.findLast(({ first_rank = 0 }) => first_rank <= each);
-    return [each, `${each}${role ? ` (${role.name})` : ""}${chosen?.cause?.rank === each ? ", failed" : ""}`];
+    const mark = marks.get(each) ?? "";
+    return [each, `${each}${role ? ` (${role.name})` : ""}${mark}`];
   });
   /** @type {[number, string][]} */
   const numbers = attempts.map((each) => [each.attempt, `${each.attempt}, ${format.stateLabel(each.state)}`]);

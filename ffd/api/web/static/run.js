@@ -162,7 +162,6 @@ function explanation({ run, tasks }, why, taskName) {
   const target = culprit && href(["runs", run.id, "tasks", culprit.name], {
     item: culprit.fanout && [cause?.item ?? -1, item].find((each) => each >= 0),
     attempt: !format.hasEnded(culprit.state) && cause?.attempt, // Otherwise, the log moves on with a retry.
-    rank: cause?.tail_rank ?? ((cause?.rank ?? 0) > 0 && cause?.rank),
   });
   const advice = actions.filter((action) => !(target && action.includes("ffd logs "))); // A link replaces that command.
   const lines = [...details, ...advice];
@@ -214,7 +213,7 @@ function overview(data) {
   /** @param {Api.TaskPage} task */
   const gpu = ({ use }) => (typeof use?.overall.gpu_percent === "number" ? format.percent(use.overall.gpu_percent) : "");
   /** @param {Api.TaskPage} task */
-  const remark = (task) => [task.reason || format.causeText(task.cause), task.warning].filter(Boolean).join("; ")
+  const remark = (task) => [task.reason || format.causeText(task.cause, task.replicas), task.warning].filter(Boolean).join("; ")
     || (task.reused_from ? `cached from ${task.reused_from}` : format.some(task.nodes));
   const list = table(shown, [
     ["Task", (task) => link(href(["runs", run.id, "tasks", task.name]), task.name, "strong")],

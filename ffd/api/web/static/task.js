@@ -8,7 +8,6 @@ import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { itemsPanel } from "./items.js";
 import { logPanel } from "./log.js";
-import { withoutCopies } from "./metric-copies.js";
 import { href, numberParam, param } from "./router.js";
 import { runHref } from "./run-data.js";
 import { timeline } from "./timeline.js";
@@ -16,7 +15,10 @@ import { readLinks } from "./tracker-links.js";
 import { badge, card, empty, facts, link, note, stateIcon, table, tabs, valuesCard } from "./widgets.js";
 
 /** @typedef {import("./run-data.js").RunData} RunData */
-/** @typedef {{run: Api.WorkflowPage, task: Api.TaskPage, item?: Api.ItemPage}} Subject */
+/**
+ * `failedRanks` has the rank whose log explains each failed attempt.
+ * @typedef {{run: Api.WorkflowPage, task: Api.TaskPage, item?: Api.ItemPage, failedRanks?: Record<string, number>}} Subject
+ */
 
 const REFRESH_MS = 5_000;
 const NEIGHBORS_COUNT = 20; // tasks to list on each side of this one
@@ -38,9 +40,11 @@ export function taskPanel(signal, data, name, buttons) {
   const [sidebar, heading, content] = [h("nav", { class: "sidebar", "aria-label": "Tasks" }), h("div", { class: "title" }), h("div")];
   const warning = h("div");
   const source = () => [{ run: data.run.id, task: name, item: index, isLive: !format.hasEnded((subject.item ?? subject.task).state) }];
-  const log = tab === "logs" ? logPanel(signal, subject, index ?? 0) : undefined;
-  const live = log?.element
-    ?? (tab === "items" ? itemsPanel(signal, subject) : ["curves", "use"].includes(tab) && curvesPanel(signal, source, tab === "use"));
+  const live = tab === "items" ? itemsPanel(signal, subject) : ["curves", "use"].includes(tab) && curvesPanel(signal, source, tab === "use");
+  /** @type {{rank: number, stop: AbortController, panel: ReturnType<typeof logPanel>} | undefined} */
+  let log;
+  /** The last metrics, without those that only repeat another one. @type {Record<string, unknown>} */
+  let progress = {};
   /** @type {import("./command.js").Program | undefined} */
   let program;
   /** @type {string[]} */
@@ -52,20 +56,30 @@ export function taskPanel(signal, data, name, buttons) {
       h("h2", {}, task.fanout && index !== undefined ? [link(taskHref(run, name), name), `[${index}]`] : name),
       (item || !task.fanout || index === undefined) && badge((item ?? task).state),
       h("span", { class: "muted" }, index === undefined ? [format.countsText(task.counts), format.doneValues(task)].filter(Boolean).join(" · ")
-        : item && [format.pairs(format.variables(item)), format.progress(withoutCopies(item.progress)), format.doneValues(task)].filter(Boolean).join(" · ")),
+        : item && [format.pairs(format.variables(item)), format.progress(progress), format.doneValues(task)].filter(Boolean).join(" · ")),
       h("div", { class: "buttons" }, (item || index === undefined) && buttons(subject)));
     // A run with one task opens on a log, which does not show that the service of another gang role has restarted.
     const text = task.roles?.length && tab !== "details" && (item ?? task).warning;
     patch(warning, Boolean(text) && h("p", { class: "notice" }, `Warning: ${text}`));
-    if (log && item?.task_prefix) {
-      log.element.remove();
-      patch(content, tasksOfCopy(data, item.task_prefix));
-    }
+    if (tab === "logs" && item?.task_prefix) patch(content, tasksOfCopy(data, item.task_prefix));
+    else if (tab === "logs" && subject.failedRanks) drawLog(subject.failedRanks);
     if (tab === "details") patch(content, details(subject, program, trackers));
     if (tab === "attempts") patch(content, attempts(subject));
     if (tab === "artifacts") patch(content, artifactsOfItem(run, name, item));
     if (tab === "use" && item) patch(content, measuredUse(item));
-    log?.draw();
+  }
+
+  /** Show the chosen rank, or else the one that failed. A followed log moves to it when the gang fails. @param {Record<string, number>} failedRanks */
+  function drawLog(failedRanks) {
+    const rank = numberParam("rank") ?? failedRanks[numberParam("attempt") ?? subject.item?.attempt ?? 0] ?? 0;
+    const isFollowed = !["offset", "before", "search"].some((each) => param(each));
+    if (!log || (isFollowed && log.rank !== rank)) {
+      log?.stop.abort();
+      const stop = new AbortController();
+      log = { rank, stop, panel: logPanel(AbortSignal.any([signal, stop.signal]), subject, index ?? 0, rank) };
+      content.replaceChildren(log.panel.element);
+    }
+    log.panel.draw();
   }
 
   const extras = tab !== "details" ? undefined : poll(signal, async () => {
@@ -81,10 +95,12 @@ export function taskPanel(signal, data, name, buttons) {
     return format.hasEnded((subject.item ?? subject.task).state) ? Infinity : 6 * REFRESH_MS;
   });
   const reader = index === undefined ? undefined : poll(signal, async () => {
-    /** @type {Api.ItemList} */
-    const { items } = await get(url`workflows/${data.run.id}/tasks/${name}/items`, { after: index - 1, limit: 1, history: true }, signal);
+    /** @type {Api.ItemTable} */
+    const { items, failed_ranks = {}, redundant_metrics = [] } = await get(url`workflows/${data.run.id}/tasks/${name}/items`, { after: index - 1, limit: 1, history: true }, signal);
     if (items[0]?.state !== subject.item?.state || items[0]?.attempt !== subject.item?.attempt) extras?.refresh();
     subject.item = items[0];
+    subject.failedRanks = failed_ranks[index] ?? {};
+    progress = Object.fromEntries(Object.entries(items[0]?.progress ?? {}).filter(([metric]) => !redundant_metrics.includes(metric)));
     draw();
     if (!subject.item && subject.task.fanout) patch(content, empty(`${name} has no item ${index}.`));
     return subject.item && format.hasEnded(subject.item.state) ? 6 * REFRESH_MS : REFRESH_MS;
@@ -134,7 +150,7 @@ function details({ run, task, item }, program, trackers) {
   return [
     card("Details", facts([
       ["Reason", task.reason],
-      ["Cause", format.causeText(page.cause)],
+      ["Cause", format.causeText(page.cause, task.replicas)],
       ["Last hang", hung && !hasVerdict && `in attempt ${hung.attempt}, ${hung.cause?.hang?.text}`],
       ["Command", command && h("pre", {}, command)],
       ["Tracker", trackers.length > 0 && trackers.map((each) => h("div", {}, h("a", { href: each, target: "_blank", rel: "noreferrer" }, each)))],
@@ -163,8 +179,7 @@ function details({ run, task, item }, program, trackers) {
 function attempts({ run, task, item }) {
   const all = item?.attempts ?? [];
   /** @param {Api.AttemptPage} each */
-  const logHref = ({ attempt, cause }) =>
-    taskHref(run, task.name, { item: task.fanout && item?.item, attempt, rank: cause?.tail_rank ?? ((cause?.rank ?? 0) > 0 && cause?.rank) });
+  const logHref = ({ attempt }) => taskHref(run, task.name, { item: task.fanout && item?.item, attempt });
   const rows = all.map((each) => ({
     label: `Attempt ${each.attempt}`,
     href: logHref(each),
@@ -180,7 +195,7 @@ function attempts({ run, task, item }) {
       ["Started", (each) => format.timestamp(each.started_at_ms), "wide"],
       ["Took", format.took, "number"],
       ["Nodes", (each) => format.some(each.nodes, 2), "wide"],
-      ["Cause", (each) => format.causeText(each.cause), "wrap"],
+      ["Cause", (each) => format.causeText(each.cause, each.replicas), "wrap"],
     ], { name: "attempts", none: item?.reused_from ? `The result is cached from ${item.reused_from}.` : "No attempt has started." })),
     all.length > 0 && card("Timeline", timeline(rows, "starting")),
   ];
