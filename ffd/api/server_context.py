@@ -29,6 +29,7 @@ from ffd.api.connections.team_connections import TeamConnections
 from ffd.api.connections.team_slots import TeamSlots
 from ffd.api.engine import Engine
 from ffd.api.limits import ApiLimits
+from ffd.api.operations.artifact_checks import ArtifactChecks
 from ffd.api.operations.exec_sessions import ExecSession, ExecSessions
 from ffd.api.operations.members import Members
 from ffd.api.operations.notices import Notices
@@ -87,6 +88,7 @@ class ServerContext:
         self.traffic = RequestTracker(limits)
         self.exec_sessions = ExecSessions()
         self.shared_answers = SharedAnswers()
+        self.artifact_checks = ArtifactChecks()
         self.refusals = RefusalLog(engine)
         self.uploads = TeamSlots(UPLOADS_COUNT, self._delayed_by("concurrent blob uploads"))
         self.downloads = TeamSlots(DOWNLOADS_COUNT, self._delayed_by("concurrent blob downloads"))

@@ -60,6 +60,7 @@ RARE_MODULES = (
     "ffd.api.submit.run_inputs",
     "ffd.daemon.backend.diff.run_diff",
     "ffd.daemon.backend.tags",
+    "ffd.sdk.blob_store.manifest",
     "ffd.views.quota_preview",
     "ffd.views.run_artifacts",
 )

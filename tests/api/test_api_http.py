@@ -491,7 +491,7 @@ async def test_responses_match_the_openapi_schema(tmp_path: Path) -> None:
         for path, methods in openapi["paths"].items():
             for method, operation in methods.items():
                 content = operation["responses"].get("200", {}).get("content", {})
-                if method != "get" or "application/json" not in content or "/artifact/" in path:  # needs real files
+                if method != "get" or "application/json" not in content or path.endswith("/files"):  # needs real files
                     continue
                 name = "team" if "tenants" in path else "nightly" if "schedules" in path else "a.1"
                 url = path.replace("{id}", name).replace("{other}", name).replace("{task}", "t")

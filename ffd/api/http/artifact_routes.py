@@ -1,17 +1,25 @@
-"""The HTTP routes that serve artifacts which are not stored as blobs (see `api.operations.artifact_files`)."""
+"""The HTTP routes that serve the files of artifacts, after comparing them with their checksums.
+
+A client that compares an unstored artifact itself sends `Prefer: unchecked`.
+"""
 
 from __future__ import annotations
+
+from functools import partial
 
 import anyio
 import anyio.to_thread
 import msgspec
 from aiohttp import web
 
+from ffd.api.http.blob_batch_routes import project_of
 from ffd.api.http.blob_routes import STALL_S, transfer_slot
 from ffd.api.http.route import BINARY_TYPE, PREFIX, Call, Route
-from ffd.api.http.schemas import Query
+from ffd.api.http.schemas import Query, Scope
 from ffd.api.limits import check_non_negative
+from ffd.api.operations.artifact_checks import ArtifactCheck
 from ffd.api.operations.artifact_files import ArtifactFiles, Entry
+from ffd.api.operations.stored_files import StoredFiles
 from ffd.errors import Refusal
 from ffd.plugins.support.runtime_history import period_of, read_periods
 
@@ -27,6 +35,11 @@ class OfArtifactFile(OfArtifact):
     offset: int = 0
 
 
+class OfStoredFile(Scope):
+    path: str = ""
+    offset: int = 0
+
+
 class ArtifactListing(msgspec.Struct):
     """The path, kind and size of each file and directory in an artifact. The root has an empty path."""
 
@@ -34,25 +47,56 @@ class ArtifactListing(msgspec.Struct):
 
 
 async def list_files(call: Call) -> ArtifactListing:
-    return ArtifactListing(await anyio.to_thread.run_sync((await _files(call)).entries))
+    files, check = await _files(call)
+    if call.is_preferred:
+        return ArtifactListing(await anyio.to_thread.run_sync(files.entries))
+    return ArtifactListing(await check.entries(files))
 
 
 async def read_file(call: Call, request: web.Request, response: web.StreamResponse) -> None:
-    files, offset = await _files(call), check_non_negative(call.query.offset, "offset")
-    async with transfer_slot(call.server.downloads, call.access.team):
-        data = await anyio.to_thread.run_sync(files.read, call.query.path, offset)
-        response.content_type, response.content_length = BINARY_TYPE, len(data)
-        if request.method == "GET":
-            try:
-                with anyio.fail_after(STALL_S):
-                    await response.prepare(request)
-                    await response.write(data)
-            except OSError:  # the client has disconnected or stalled
-                if request.transport is not None:
-                    request.transport.abort()
+    offset = check_non_negative(call.query.offset, "offset")
+    files, check = await _files(call)
+    read = partial(files.read, call.query.path, offset)
+    if not call.is_preferred:
+        await check.before_read(files, call.query.path)
+        read = partial(check.read, files, call.query.path, offset)
+    async with transfer_slot(call.serving.downloads, call.access.team):
+        await _send(request, response, await anyio.to_thread.run_sync(read))
 
 
-async def _files(call: Call) -> ArtifactFiles:
+async def list_stored_files(call: Call) -> ArtifactListing:
+    async with transfer_slot(call.serving.downloads, call.access.team):
+        entries = (await _stored_files(call)).entries
+    # JSON cannot hold a name that is not UTF-8.
+    return ArtifactListing([(path.encode(errors="replace").decode(), kind, size) for path, kind, size in entries])
+
+
+async def read_stored_file(call: Call, request: web.Request, response: web.StreamResponse) -> None:
+    offset = check_non_negative(call.query.offset, "offset")
+    async with transfer_slot(call.serving.downloads, call.access.team):
+        files = await _stored_files(call)
+        await _send(request, response, await files.read(call.query.path, offset))
+
+
+async def _stored_files(call: Call) -> StoredFiles:
+    project = await project_of(call)
+    return await StoredFiles.open(call.access.engine.project_blobs(), project, call.path["sha256"])
+
+
+async def _send(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
+    response.content_type = BINARY_TYPE
+    response.content_length = len(data)
+    if request.method == "GET":
+        try:
+            with anyio.fail_after(STALL_S):
+                await response.prepare(request)
+                await response.write(data)
+        except OSError:  # the client has disconnected or stalled
+            if request.transport is not None:
+                request.transport.abort()
+
+
+async def _files(call: Call) -> tuple[ArtifactFiles, ArtifactCheck]:
     access, query, task = call.access, call.query, call.path["task"]
     workflow = await access.locate(call.path["id"], query.project)
     pages = await access.items(str(workflow), "", task, check_non_negative(query.item, "item") - 1, 1)
@@ -60,17 +104,27 @@ async def _files(call: Call) -> ArtifactFiles:
     if not isinstance(value, dict) or not isinstance(value.get("uri"), str):
         raise Refusal(f"item {query.item} of task {task} has no artifact {query.name[:80]!r}", code="not_found")
     runs_dir = period_of(await read_periods(access.engine.stored_record), workflow).runs_dir or access.engine.runs_dir
-    return await anyio.to_thread.run_sync(ArtifactFiles, runs_dir, workflow, value["uri"])
+    files = await anyio.to_thread.run_sync(ArtifactFiles, runs_dir, workflow, value["uri"])
+    return files, call.serving.artifact_checks.of(query.name, value)
 
 
 PATH = PREFIX + "/workflows/{id}/tasks/{task}/artifact"
+STORED_PATH = PREFIX + "/blobs/{sha256}"
 ARTIFACT_ROUTES: tuple[Route, ...] = (
     Route(
         "GET", PATH + "/files", "read_artifact", "List the files of an artifact that is not stored", list_files,
-        ArtifactListing, OfArtifact,
+        ArtifactListing, OfArtifact, waits=True, preference="unchecked",
     ),
     Route(
         "GET", PATH + "/content", "read_artifact", "Read up to 4 MiB of an artifact that is not stored", None, bytes,
-        OfArtifactFile, transfer=read_file,
+        OfArtifactFile, transfer=read_file, preference="unchecked",
+    ),
+    Route(
+        "GET", STORED_PATH + "/files", "read_blob", "List the files of a stored artifact", list_stored_files,
+        ArtifactListing, Scope,
+    ),
+    Route(
+        "GET", STORED_PATH + "/content", "read_blob", "Read a piece of a stored artifact's file", None, bytes,
+        OfStoredFile, transfer=read_stored_file,
     ),
 )  # fmt: skip

@@ -101,7 +101,7 @@ class Route(NamedTuple):
         transfer: The handler of a route with binary bodies, which it streams itself. It is run as if `waits` were set.
         decodes_body: Whether the handler gets the body as bytes of any content type, or None if it is too large.
             `body` then only documents it.
-        preference: The word in the header `Prefer` with which a poller asks for a cheaper answer.
+        preference: The word in the header `Prefer` with which a client asks for a cheaper answer.
     """
 
     method: str
@@ -120,7 +120,7 @@ class Route(NamedTuple):
     waits: bool = False
     transfer: Transfer | None = None
     decodes_body: bool = False
-    preference: Literal["", "brief", "shared"] = ""
+    preference: Literal["", "brief", "shared", "unchecked"] = ""
 
     @property
     def permission(self) -> str:

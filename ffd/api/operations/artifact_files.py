@@ -10,6 +10,7 @@ import os
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 from ffd.errors import Refusal
 from ffd.plugins.support.workflow_directories import USES
@@ -20,6 +21,15 @@ MAX_DEPTH = 100
 STORE_HINT = "add `store: true` to the artifact, and run the task again"
 
 Entry = tuple[str, str, int]  # the relative path, kind and size, as in a manifest (`ffd.sdk.blob_store.manifest`)
+
+
+class Stamp(NamedTuple):
+    """The attributes that change when a file is written or replaced."""
+
+    size: int
+    inode: int
+    modified_ns: int
+    changed_ns: int
 
 
 class ArtifactFiles:
@@ -56,8 +66,6 @@ class ArtifactFiles:
 
     def read(self, relative: str, offset: int) -> bytes:
         """Return the piece of a file that starts at `offset`."""
-        if relative and {"", ".", ".."} & set(relative.split("/")):
-            raise Refusal(f"{relative[:200]!r} is not a path inside the artifact", field="path")
         with self._errors():
             descriptor = os.open(self._resolve(relative), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             try:
@@ -65,7 +73,14 @@ class ArtifactFiles:
             finally:
                 os.close(descriptor)
 
+    def stamp(self, relative: str) -> Stamp:
+        with self._errors():
+            status = os.stat(self._resolve(relative))
+        return Stamp(status.st_size, status.st_ino, status.st_mtime_ns, status.st_ctime_ns)
+
     def _resolve(self, relative: str) -> str:
+        if relative and {"", ".", ".."} & set(relative.split("/")):
+            raise Refusal(f"{relative[:200]!r} is not a path inside the artifact", field="path")
         named = os.path.join(self._path, relative) if relative else self._path
         path = os.path.realpath(named)
         if not os.path.isabs(named) or not f"{path}/".startswith(self._allowed):

@@ -209,6 +209,8 @@ class BlobClient:
     ) -> _Response:
         token = self._token()
         headers = {"Authorization": f"Bearer {token}"} if token else {}
+        if method == "GET":  # Downloads compare their checksums as they arrive, so the daemon need not read ahead.
+            headers["Prefer"] = "unchecked"
         if body is not None:
             headers["Content-Type"] = "application/json" if method == "POST" else "application/octet-stream"
         request = partial(self._connections.request, target.address, method, path, body, headers)

@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ffd._portable.artifact_checksums import changed_error, is_unchanged
 from ffd.errors import FfdError, Refusal
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.manifest import DIRECTORY, Entry, check_entries
@@ -193,30 +194,9 @@ def _download_files(
     with file_errors("write", destination), partial_download(destination, identity, overwrite) as root:
         create_tree(root, entries)
         checksums = dict(zip((entry.path for entry in files), in_parallel(fetch, files)))
-        accepted = _directory_checksums(checksums) if entries[0].kind == DIRECTORY else {checksums[""]}
-        recorded = artifact.value
-        if not (recorded["sha256"] in accepted if "sha256" in recorded else recorded.get("size", done) == done):
+        if not is_unchanged(artifact.value, checksums, done):
             shutil.rmtree(os.path.dirname(root), ignore_errors=True)
-            raise Refusal(
-                f"{recorded['uri']} has changed since it was registered as artifact {artifact.name}",
-                code="conflict",
-                hint="run the task that produced it again; `store: true` protects an artifact from changes",
-            )
-
-
-def _directory_checksums(checksums: Mapping[str, str]) -> set[str]:
-    """Return the possible results of `find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum`.
-
-    Implementations of sha256sum differ in which characters of a file name they escape.
-    """
-    results = set()
-    for escaped in ("", "\\\n", "\\\n\r"):
-        table, lines = {ord(char): repr(char)[1:-1] for char in escaped}, []
-        for path, checksum in checksums.items():
-            name = path.translate(table)
-            lines += os.fsencode(("" if name == path else "\\") + f"{checksum}  ./{name}").split(b"\n")
-        results.add(hashlib.sha256(b"".join(line + b"\n" for line in sorted(lines))).hexdigest())
-    return results
+            raise changed_error(artifact.value["uri"], artifact.name)
 
 
 # ---------------------------------------------------------------------------------------------------------- progress

@@ -19,8 +19,7 @@ const START_BYTES = 1024;
 
 /** Return a gallery, which fills as the files arrive. @param {AsyncIterable<Candidate>} candidates */
 export function imageGallery(candidates) {
-  // The key is unique, so that `patch` inserts this element instead of copying it while it is still empty.
-  const gallery = h("div", { class: "gallery", "data-key": `gallery-${Math.random()}` });
+  const gallery = h("div", { class: "gallery" });
   void fill(gallery, candidates);
   return gallery;
 }
