@@ -39,11 +39,11 @@ async def connect(config: contexts.Config) -> Client:
     client.set_wait_callback(report_wait)
     client._connection.on_note = report_note
     client.retry_during_outages()
-    client._submitter_env = lambda: _variables_for(config)
+    client._submitter_env = lambda: variables_for(config)
     return client
 
 
-def _variables_for(config: contexts.Config) -> dict[str, str]:
+def variables_for(config: contexts.Config) -> dict[str, str]:
     """Return the environment variables to send with a submission. Only the user's own daemon gets any."""
     from ffd.host.variables import submitted_variables
 

@@ -17,7 +17,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ffd.errors import FfdError, Unavailable
+from msgspec.structs import replace
+
+from ffd.errors import FfdError, Refusal, Unavailable
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, EventBatch, LivePage, LogBatch
@@ -83,7 +85,7 @@ class Feed:
             self._stream_lost.clear()
             try:
                 if self.caller is None:
-                    self.caller = await self._client.whoami()
+                    self.caller = await self._read_caller()
                 self.status = await self._client.status()
             except FfdError as error:
                 self._mark_disconnected(error)
@@ -98,6 +100,16 @@ class Feed:
             on_change()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._stream_lost.wait(), wait_s)
+
+    async def _read_caller(self) -> Caller:
+        """Return the user's rights. They lack `notify` if no notice could reach the user."""
+        caller = await self._client.whoami()
+        if "notify" in caller.verbs:
+            try:
+                await self._client.notify()
+            except Refusal:
+                return replace(caller, verbs=tuple(verb for verb in caller.verbs if verb != "notify"))
+        return caller
 
     def _mark_disconnected(self, error: FfdError) -> None:
         self.error = error

@@ -9,11 +9,11 @@ import anyio
 import pytest
 from support.cli import cli_network
 
-from ffd.client import tracker_links
-from ffd.client.tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
+from ffd.protocol import tracker_links
 from ffd.protocol.shapes import LogChunk
+from ffd.protocol.tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links
 
 WANDB = "https://wandb.ai/lab/my%20llm/runs/a1@b"
 MLFLOW = "http://mlflow.lab:5000/prefix/#/experiments/7/runs/0f3a"

@@ -196,7 +196,7 @@ def test_a_cached_task_that_reads_a_variable_of_the_terminal_is_refused(user):
     assert "seed 0 /hf\n" in ffd(user, "run", "w.yaml")
 
 
-def test_python_sends_its_variables_and_other_requests_get_the_daemons(user):
+def test_python_sends_its_variables_and_other_requests_never_lose_a_runs(user):
     (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo saw ${TAG-nothing}; false'}}")
     user.environment["TAG"] = "daemon"
     user._start(["daemon", "run"])
@@ -211,20 +211,21 @@ def test_python_sends_its_variables_and_other_requests_get_the_daemons(user):
     assert saw("w.1", "ffd.submit('w.yaml')", TAG="python") == "python"
     assert saw("w.1", "ffd.run('w.1').retry()", TAG="again", LR="1") == "again"
     browser = "ffd.sdk.calls.Calls.variables = lambda self: {}; "
-    assert saw("w.1", browser + "ffd.run('w.1').retry()") == "daemon"
+    for action in ("retry()", "repeat(here=True)"):
+        argv = [sys.executable, "-c", f"import ffd, ffd.sdk.calls; {browser}ffd.run('w.1').{action}"]
+        refused = subprocess.run(argv, cwd=user.home / "work", env=user.environment, capture_output=True, text=True)
+        assert "would run without its LR, TAG" in refused.stderr
+    assert saw("w.1", "ffd.run('w.1').retry()") == "daemon"
     assert "the retry ran without LR" in ffd(user, "get", "w.1", "-o", "json")
+    assert saw("w.1", browser + "ffd.run('w.1').retry()") == "daemon"  # The last round had the daemon's values.
     assert saw("w.2", browser + "ffd.run('w.1').repeat(here=True)") == "daemon"
-    assert "missing_variable" not in ffd(user, "get", "w.2", "-o", "json")  # The last round had the same values.
+    assert "missing_variable" not in ffd(user, "get", "w.2", "-o", "json")
     assert saw("w.3", browser + "ffd.submit('w.yaml')") == "nothing"
     ffd(user, "retry", "w.3", TAG="terminal")  # A run keeps the default with which it was submitted.
     assert saw("w.3") == "nothing"
     ffd(user, "schedule", "set", "nightly", "w.yaml", "--cron", "@yearly", TAG="terminal")
     ffd(user, "schedule", "run", "nightly", TAG="terminal")
     assert saw("w.4") == "nothing"
-    ffd(user, "run", "w.yaml", TAG="terminal")
-    assert saw("w.6", browser + "ffd.run('w.5').repeat(here=True)") == "daemon"
-    (doubt,) = json.loads(ffd(user, "get", "w.6", "-o", "json"))["doubts"]
-    assert "the repeat gets the daemon's variables" in doubt["text"] and "changed: TAG" in doubt["text"]
 
 
 def test_a_run_stays_closed_to_others_after_its_daemon_gets_tokens(user):

@@ -9,7 +9,7 @@ import pytest
 from support.web import chromium, web_daemon
 from support.web.web_daemon import request
 
-from ffd.client.tracker_links import parse_links
+from ffd.protocol.tracker_links import parse_links
 
 pytestmark = [pytest.mark.full, pytest.mark.server]
 
@@ -83,9 +83,10 @@ def test_the_page_finds_the_same_tracker_links_as_the_command_line(daemon, page)
     urls = [TRACKER, f"\x1b[34m{TRACKER}?apiKey=k\x1b[0m", "http://me:p@ss@host:5000/#/experiments/1/runs/b?o=7&t=k."]
     urls += ["javascript://host/runs/a", "https://host/runs/<b>", "https://host/project"]
     text = "".join(f"{source}View run x at: {url}\n" for source in ("", "wandb: ") for url in urls)
-    page.goto(f"{daemon.url}/ui/")
-    found = page.evaluate("async (text) => (await import('./tracker-links.js')).parseLinks(text)", text)
-    assert len(found) == 4 and found == [url for _, url in parse_links(text)]
+    page.goto(finished(daemon, run='printf %s "$TEXT"', env={"TEXT": text}) + "?tab=details")
+    page.locator("dd a[target]").first.wait_for()
+    found = page.locator("dd a[target]").all_inner_texts()
+    assert len(found) == 2 and found == list(dict.fromkeys(url for _, url in parse_links(text)))
 
 
 def test_a_rare_success_is_smoothed_to_its_rate(daemon, page):

@@ -60,12 +60,12 @@ async def read_file(call: Call, request: web.Request, response: web.StreamRespon
     if not call.is_preferred:
         await check.before_read(files, call.query.path)
         read = partial(check.read, files, call.query.path, offset)
-    async with transfer_slot(call.serving.downloads, call.access.team):
+    async with transfer_slot(call.server.downloads, call.access.team):
         await _send(request, response, await anyio.to_thread.run_sync(read))
 
 
 async def list_stored_files(call: Call) -> ArtifactListing:
-    async with transfer_slot(call.serving.downloads, call.access.team):
+    async with transfer_slot(call.server.downloads, call.access.team):
         entries = (await _stored_files(call)).entries
     # JSON cannot hold a name that is not UTF-8.
     return ArtifactListing([(path.encode(errors="replace").decode(), kind, size) for path, kind, size in entries])
@@ -73,7 +73,7 @@ async def list_stored_files(call: Call) -> ArtifactListing:
 
 async def read_stored_file(call: Call, request: web.Request, response: web.StreamResponse) -> None:
     offset = check_non_negative(call.query.offset, "offset")
-    async with transfer_slot(call.serving.downloads, call.access.team):
+    async with transfer_slot(call.server.downloads, call.access.team):
         files = await _stored_files(call)
         await _send(request, response, await files.read(call.query.path, offset))
 
@@ -105,7 +105,7 @@ async def _files(call: Call) -> tuple[ArtifactFiles, ArtifactCheck]:
         raise Refusal(f"item {query.item} of task {task} has no artifact {query.name[:80]!r}", code="not_found")
     runs_dir = period_of(await read_periods(access.engine.stored_record), workflow).runs_dir or access.engine.runs_dir
     files = await anyio.to_thread.run_sync(ArtifactFiles, runs_dir, workflow, value["uri"])
-    return files, call.serving.artifact_checks.of(query.name, value)
+    return files, call.server.artifact_checks.of(query.name, value)
 
 
 PATH = PREFIX + "/workflows/{id}/tasks/{task}/artifact"

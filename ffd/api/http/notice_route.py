@@ -1,9 +1,15 @@
-"""The HTTP route for notices."""
+"""The HTTP routes for notices."""
 
 from __future__ import annotations
 
+import msgspec
+
+from ffd.api.auth.identities import user_key
 from ffd.api.http.route import PREFIX, Call, Route
-from ffd.api.http.schemas import Body
+from ffd.api.http.schemas import Body, Scope
+from ffd.api.operations.notice_listeners import Listeners, RunFacts
+from ffd.api.operations.notices import WISHES, deliveries_for
+from ffd.errors import Refusal
 from ffd.protocol.notice_shapes import NoticePage
 
 
@@ -28,7 +34,40 @@ async def notify(call: Call) -> NoticePage:
     return await call.server.notices.notify(call.access, body.ref, body.project, body.mine, body.on)
 
 
-NOTICE_ROUTE = Route(
-    "POST", PREFIX + "/notify", "notify", "Change or read which notices you get", notify, NoticePage,
-    body=NotifyBody,
+class RunNotices(msgspec.Struct):
+    """The caller's notices about one run.
+
+    Attributes:
+        on: The kinds that the caller gets, by any of their choices, or null if they have made none.
+        obstacle: Why no notice can reach the caller, or "".
+    """
+
+    on: tuple[str, ...] | None = None
+    obstacle: str = ""
+
+
+async def read_notices(call: Call) -> RunNotices:
+    access = call.access
+    row = (await access.engine.stored_run(await access.locate(call.path["id"], call.query.project))).row
+    try:
+        await deliveries_for(access, row.project)
+    except Refusal as refusal:
+        return RunNotices(obstacle=f"{refusal.message}; {refusal.hint}")
+    user = access.principal.name
+    key = user_key(WISHES, user)
+    listeners = Listeners()
+    listeners.refresh({key: (await access.engine.records().cached(WISHES)).get(key, b"")})
+    wish = listeners.all_of_run(RunFacts.of_row(row)).get(user)
+    return RunNotices(wish.kinds if wish and (wish.kinds or wish.is_explicit) else None)
+
+
+NOTICE_ROUTES = (
+    Route(
+        "POST", PREFIX + "/notify", "notify", "Change or read which notices you get", notify, NoticePage,
+        body=NotifyBody,
+    ),
+    Route(
+        "GET", PREFIX + "/workflows/{id}/notices", "get", "Get the notices that you want about a workflow",
+        read_notices, RunNotices, Scope,
+    ),
 )  # fmt: skip

@@ -23,9 +23,9 @@ from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.diff_route import DIFF_ROUTE
 from ffd.api.http.export_routes import EXPORT_ROUTES
-from ffd.api.http.log_route import LOG_ROUTES
 from ffd.api.http.item_routes import ITEM_ROUTES
-from ffd.api.http.notice_route import NOTICE_ROUTE
+from ffd.api.http.log_route import LOG_ROUTES
+from ffd.api.http.notice_route import NOTICE_ROUTES
 from ffd.api.http.page_routes import OVERVIEW_ROUTES, PROVIDERS_ROUTE
 from ffd.api.http.ranking_route import RANKING_ROUTE
 from ffd.api.http.retention_routes import RETENTION_ROUTES
@@ -490,7 +490,7 @@ ROUTES: tuple[Route, ...] = (
     SERIES_ROUTE,
     EXTREMES_ROUTE,
     *EXPORT_ROUTES,
-    NOTICE_ROUTE,
+    *NOTICE_ROUTES,
     *STACK_ROUTES,
     *RETENTION_ROUTES,
     *RUN_CHANGE_ROUTES,

@@ -182,7 +182,7 @@ def _row(page: WorkflowPage, sorted_column: str = "", is_descending: bool = Fals
     for column in run_order.table_outputs(page):
         cells[column] = _cell(page, column, is_descending if column == sorted_column else None)
     objective = find_objective(page.labels)
-    fields = asdict(page) | {"outputs": None}  # The cells have them.
+    fields: dict[str, Any] = asdict(page) | {"outputs": None}  # The cells have them.
     return RunRow(**fields, cells=cells, objective=objective.key if objective else "")
 
 

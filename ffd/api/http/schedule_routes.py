@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -12,6 +13,8 @@ from ffd._portable.subworkflow_files import as_text
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Int, Scope
 from ffd.api.http.validation import validation_error
+from ffd.errors import Refusal
+from ffd.protocol.param_fields import ParamField, param_field
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleSource, Timetable
 from ffd.protocol.shapes import Submission, SubmitResult
 
@@ -83,9 +86,10 @@ class ScheduleFiles(ScheduleSource, frozen=True, kw_only=True):
 
 
 class ScheduleReply(SchedulePage, frozen=True, kw_only=True):
-    """A schedule, with its files if the request has `source=true`."""
+    """A schedule, with its files and the `fields` of all its parameters if the request has `source=true`."""
 
     source: ScheduleFiles | None = None
+    fields: tuple[ParamField, ...] = ()
 
 
 async def set_schedule(call: Call) -> SchedulePage:
@@ -107,8 +111,19 @@ async def list_schedules(call: Call) -> ScheduleList:
 async def get(call: Call) -> ScheduleReply:
     page = await call.server.schedules.get(call.access, call.path["id"], call.query.project, source=call.query.source)
     fields = asdict(page)
-    fields["source"] = None if page.source is None else _with_text_files(page.source)
+    if page.source is not None:
+        fields["source"] = _with_text_files(page.source)
+        with suppress(Refusal):  # A file that is no longer valid must stay readable.
+            fields["fields"] = await _param_fields(call, page.source, page.params or {})
     return ScheduleReply(**fields)
+
+
+async def _param_fields(call: Call, stored: ScheduleSource, values: dict[str, Any]) -> tuple[ParamField, ...]:
+    given = {name: value for name, value in asdict(stored).items() if name in Submission.__struct_fields__}
+    params = await call.server.submitter.declared_params(Submission(**given), call.access.team)
+    return tuple(
+        param_field(param.name, msgspec.to_builtins(param), values.get(param.name, param.default)) for param in params
+    )
 
 
 def _with_text_files(stored: ScheduleSource) -> ScheduleFiles:

@@ -18,7 +18,6 @@ from ffd.core.pages import (
     DrainPage,
     EventPage,
     GpuPage,
-    ItemPage,
     NodePage,
     PublicEvent,
     QueuePage,
@@ -209,6 +208,7 @@ class Envelope(Body):
 
     Attributes:
         source: The contents of the workflow file, as YAML or JSON.
+        params_text: Parameter values as text, which the daemon reads as it does for `-p NAME=TEXT`.
         project: Overrides the project in the workflow file.
         default_project: The project to use if neither `project` nor the file sets one.
         documents: The contents of the sub-workflow files, keyed by path.
@@ -247,6 +247,7 @@ class Envelope(Body):
     command: str = ""
     secrets: dict[str, str] = {}
     submitter_env: dict[str, str] = {}
+    params_text: dict[str, str] = {}
 
 
 class _RoundBody(Body):
@@ -457,16 +458,6 @@ class TaskList(msgspec.Struct):
 
     tasks: list[TaskPage]
     next: str | None
-
-
-class ItemList(msgspec.Struct):
-    """A page of task instances (items).
-
-    Pass `next` as `after` to get the next page. `next` is null on the last page.
-    """
-
-    items: list[ItemPage]
-    next: int | None
 
 
 class Attempt(msgspec.Struct):

@@ -10,6 +10,7 @@ from ffd._portable.subworkflow_files import as_text
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Scope
 from ffd.api.operations.run_source import run_source
+from ffd.protocol.param_fields import ParamField, param_field
 
 
 class SourceReply(msgspec.Struct, kw_only=True):
@@ -21,6 +22,9 @@ class SourceReply(msgspec.Struct, kw_only=True):
         params: The run's value of each parameter.
         is_python: Whether a Python function built `source`.
         command: The command of a one-line job, quoted as for a shell, or "" for another run.
+        fields: The parameters as a form shows them.
+        directory: Where the caller's own run ran without a code snapshot, or "". It is the `base_dir` of a repeat
+            with `here`.
     """
 
     filename: str
@@ -31,14 +35,22 @@ class SourceReply(msgspec.Struct, kw_only=True):
     params: dict[str, Any]
     is_python: bool
     command: str = ""
+    fields: list[ParamField] = []
+    directory: str = ""
 
 
 async def get_source(call: Call) -> SourceReply:
-    files = await run_source(call.access, call.path["id"], call.query.project)
+    workflow = await call.access.locate(call.path["id"], call.query.project)
+    files = await run_source(call.access, str(workflow), "")
     fields = msgspec.structs.asdict(files)
     fields["source"] = as_text(files.source)
     fields["documents"] = {path: as_text(content) for path, content in files.documents.items()}
-    return SourceReply(**fields)
+    reply = SourceReply(**fields)
+    reply.fields = [param_field(name, each, files.params.get(name)) for name, each in files.declared_params.items()]
+    row = (await call.access.engine.stored_run(workflow)).row
+    if row.by == call.access.principal.name and not row.code:
+        reply.directory = row.base_dir
+    return reply
 
 
 SOURCE_ROUTE = Route(

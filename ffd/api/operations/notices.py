@@ -76,7 +76,7 @@ class Notices:
             raise Refusal("`on` needs a run or `mine`", field="on", hint="say which runs you want to hear about")
         run = await access.engine.workflow(await access.locate(ref, project, in_one_project=True)) if ref else None
         project = run.project if run else check_name(project, "project", access.limits)
-        deliveries = await _deliveries(access, project)
+        deliveries = await deliveries_for(access, project)
 
         user = access.principal.name
         key = identities.user_key(WISHES, user)
@@ -110,7 +110,7 @@ async def _latest_runs(access: Access, wishes: Wishes) -> list[WorkflowPage]:
     return [page for page in pages if access.may_use(page.project)]
 
 
-async def _deliveries(access: Access, project: str) -> tuple[NoticeDelivery, ...]:
+async def deliveries_for(access: Access, project: str) -> tuple[NoticeDelivery, ...]:
     """Describe the sinks that serve `project`, or any project if it is "", and have an address for the caller."""
     user, records, export = access.principal.name, access.engine.records(), access.engine.export()
     sinks = export.notice_sinks(user) if export else []

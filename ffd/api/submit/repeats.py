@@ -33,7 +33,6 @@ from ffd.core.packed_env import inherits_env
 from ffd.core.repeats.source_files import source_of
 from ffd.core.repeats.stored_run import StoredRun, pinned_lock
 from ffd.core.spec import STORED_SCHEME, RunInput, Spec
-from ffd.core.workflow.doubts import MAX_TEXT_CHARS, Doubts, new_doubt, unaccepted
 from ffd.core.workflow.files.written_paths import Collision, snapshot_checkpoints
 from ffd.core.workflow.one_line import COMMAND_FILENAME, STDIN_WARNING
 from ffd.errors import Refusal
@@ -173,7 +172,6 @@ class Repeat:
         self.request = request
         self.original = original
         self.submission = submission
-        self.doubts: Doubts = ()  # from `check`
 
     async def complete(self, access: Access, capabilities: Capabilities, spec: Spec, keys: Set[str]) -> Submission:
         """Complete and return `submission`, once its file is compiled to `spec`, which needs the submitter's `keys`."""
@@ -211,7 +209,8 @@ class Repeat:
         hint = "send a directory with --code DIR"
         if self.request.base_dir and capabilities.has_files:
             hint = f"add --here to run in your current directory as it is now, or {hint}"
-        return _conflict(f"{row.handle} ran in {row.base_dir}{commit}, and ffd has no copy of those files", hint)
+        message = f"{row.handle} ran in {row.base_dir}{commit}, and ffd has no copy of those files"
+        return Refusal(message, code="conflict", field="base_dir", hint=hint)
 
     async def _same_wait(self, access: Access) -> str:
         """Return the IDs of the runs that the original waited for. Their names may mean newer runs by now."""
@@ -244,9 +243,11 @@ class Repeat:
         access = review.access
         row = self.original.row
         tasks = (*command.spec.tasks, *command.spec.finally_tasks)
-        if any(inherits_env(task.env) for task in tasks) and not access.submitter_env:
+        # For a run from a terminal, `compare_repeat` checks that the daemon has the same variables.
+        if any(inherits_env(task.env) for task in tasks) and not (access.submitter_env or command.inherits_terminal):
             message = f"the tasks of {row.handle} inherit the variables of a terminal, and this request has none"
-            raise _conflict(message, f"use `ffd submit --from {row.handle}` in a terminal on the daemon's machine")
+            hint = f"use `ffd submit --from {row.handle}` in a terminal on the daemon's machine"
+            raise Refusal(message, code="conflict", field="submitter_env", hint=hint)
         findings = await access.engine.compare_repeat(self.original, command, access.submitter_env)
         if findings is None:
             return ()
@@ -257,9 +258,6 @@ class Repeat:
         self._check_checkpoints(findings.collisions, has_leftovers)
 
         warnings = findings.warnings
-        if warnings and command.inherits_terminal and not access.submitter_env:  # Its user did not choose these values.
-            doubt = new_doubt("missing_variable", "; ".join(warnings)[:MAX_TEXT_CHARS])
-            self.doubts = unaccepted((doubt,), command.spec)
         if row.mended:
             warnings += (
                 f"a retry or restart changed {row.handle}, so older versions of its file, code or parameters made "

@@ -45,8 +45,9 @@ from ffd.core.commands import Accepted, Answer, Submit
 from ffd.core.key_variables import submitter_keys
 from ffd.core.pages import WorkflowPage
 from ffd.core.repeats.source_files import with_source
+from ffd.core.repeats.stored_run import own_params
 from ffd.core.roles import all_role_tasks
-from ffd.core.spec import RunInput, Spec
+from ffd.core.spec import Param, RunInput, Spec
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.written_paths import snapshot_checkpoints
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
@@ -149,7 +150,6 @@ class Submitter:
                 payload_digest=_repeat_digest(repeat.request, project),
             )
             review.warnings += await repeat.check(review, command)
-            command = msgspec.structs.replace(command, doubts=command.doubts + repeat.doubts)
             summary = await anyio.to_thread.run_sync(summarize, repeat, command)
         check_after(command.after, self._limits)
         if review.awaited_ids:
@@ -186,8 +186,8 @@ class Submitter:
     def _inherits_terminal(self, access: Access, repeat: Repeat | None) -> bool:
         """Return whether a new run's tasks inherit all variables by default.
 
-        A request without variables, as from a browser, keeps the default of the run that it repeats. The daemon's
-        variables then replace the terminal's.
+        A request without variables, as from a browser, keeps the default of the run that it repeats. The repeat is
+        then refused unless the daemon has that run's variables.
         """
         if not self.capabilities.inherits_terminal or not access.is_daemon_user:
             return False
@@ -284,6 +284,9 @@ class Submitter:
             return submission.params
         compiled = await self._compiler.compile(submission, team)
         return _submitted_params(compiled.spec, submission)
+
+    async def declared_params(self, submission: Submission, team: str) -> list[Param]:
+        return own_params((await self._compiler.compile(submission, team)).spec)
 
     async def stored_mistakes(self, access: Access, submission: Submission) -> tuple[str, ...]:
         """Return why a schedule's stored submission would be refused if it were new."""

@@ -82,7 +82,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
         return
 
     async def work(client: Client) -> dict[str, Any]:
-        from ffd.client.tracker_links import find_links  # slow import
+        from ffd.protocol.tracker_links import find_links  # slow import
 
         if item := await refs.find_selected_item(client, target):
             links = await find_links(client, target.workflow, [await refs.find_task(client, target)], [item])

@@ -7,6 +7,7 @@ import socket
 import sys
 import threading
 import webbrowser
+from functools import partial
 from typing import TYPE_CHECKING
 
 import anyio
@@ -16,7 +17,7 @@ from ffd._portable.addresses import split_address
 from ffd.cli import output
 from ffd.cli.access.login import has_browser
 from ffd.cli.refs import TARGET, Target, find_task
-from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.cli.session import ClientCommand, Session, pass_session, variables_for
 from ffd.display import terminal
 from ffd.errors import Refusal
 from ffd.host.web_links import page_url
@@ -69,7 +70,7 @@ async def _resolve(client: Client, target: Target) -> tuple[str, str, int]:
 async def _serve(config: Config, page: tuple[str, str, int], port: int, may_open: bool) -> None:
     from ffd.cli.viewing.web_proxy import LocalProxy
 
-    proxy = LocalProxy(config.address.text, config.token.text)
+    proxy = LocalProxy(config.address.text, config.token.text, partial(variables_for, config))
     try:
         listener = socket.create_server((HOST, port))
     except OSError as error:

@@ -3,6 +3,8 @@
 Every user of the machine can connect to its port, and every site can send requests to it. An API request must therefore
 carry a random key, which the page takes from its URL and sends as a bearer token. Other users can read a browser's
 command line, so the URL that the browser is started with has a second key, which works only from this user's processes.
+
+A repeat or retry gets this terminal's variables, as it would from a command.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import os
 import re
 import secrets
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import aiohttp
@@ -39,19 +41,24 @@ REQUEST_HEADERS = (
 )  # fmt: skip
 DROPPED_RESPONSE_HEADERS = ("connection", "keep-alive", "transfer-encoding", "set-cookie")
 _STATIC_PATH = re.compile(r"/ui/([\w-]+/)*(\w[\w-]*\.\w+)?", re.ASCII)
+_STARTS_TASKS = re.compile(r"/api/v1/workflows(/[^/]+:(preview_)?retry)?")
 
 
 class LocalProxy:
     """A proxy for the daemon at `address`. `token` is the configured token, or "" to use a saved login or none.
+
+    `variables` returns the environment variables that the daemon at `address` may get.
 
     Attributes:
         key: The key for the URL that is printed.
         own_user_key: The key for a browser's command line. Only Linux can tell which user has connected.
     """
 
-    def __init__(self, address: str, token: str) -> None:
+    def __init__(self, address: str, token: str, variables: Callable[[], dict[str, str]] = dict) -> None:
         self.key, self.own_user_key = secrets.token_urlsafe(24), secrets.token_urlsafe(24)
         self._target = Target(address)
+        self._own_address = self._target.address
+        self._variables = variables
         self._tokens = TokenSource(address, token)
         self._sessions: dict[str, aiohttp.ClientSession] = {}  # by the path of a Unix socket, or "" for TCP
         self._stack = AsyncExitStack()
@@ -110,7 +117,7 @@ class LocalProxy:
             try:
                 token, address = await self._tokens.token_async(), self._target.address
                 authorization = {"Authorization": f"Bearer {token}"} if token else {}
-                response = await self._send(method, path, headers | authorization, body)
+                response = await self._send(method, path, headers | authorization, self._with_variables(path, body))
                 if response.status not in (401, 503):
                     return response
                 message, hint = await _error_of(response)
@@ -123,6 +130,19 @@ class LocalProxy:
             except Refusal as refusal:  # With status 401, the page would offer a sign-in that cannot help.
                 raise Refusal(refusal.message, code="forbidden", hint=refusal.hint) from None
         raise Unavailable(message)
+
+    def _with_variables(self, path: str, body: bytes) -> bytes:
+        """Add the variables to the JSON of a repeat or a retry. A leader at another address gets none."""
+        match = _STARTS_TASKS.fullmatch(path.partition("?")[0])
+        if not match or self._target.address != self._own_address or not (variables := self._variables()):
+            return body
+        try:
+            fields = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
+        except (msgspec.DecodeError, RecursionError):  # The daemon explains what is wrong.
+            return body
+        if not match[1] and "from_run" not in fields:
+            return body
+        return msgspec.json.encode({**fields, "submitter_env": variables})
 
     async def _send(self, method: str, path: str, headers: dict[str, str], body: bytes) -> aiohttp.ClientResponse:
         address = parse_address(self._target.address)

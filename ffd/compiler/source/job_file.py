@@ -30,7 +30,11 @@ from ffd.errors import Refusal
 DESCRIPTION_CHARS = 800
 _QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", re.DOTALL)
 _SETUP_SEPARATOR = re.compile(r"\n| && (?=ln |\{ )")
-_SHELL_SYNTAX = re.compile(r"[|&;<>$`]")
+_SHELL_SYNTAX = re.compile(r"[|&;<>$`*]|^~")
+_EXPANSION = re.compile(r"[$`]")
+_ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
+# A comment, a continued line, a word, or a quote or backslash that nothing completes
+_TOKEN = re.compile(r"""(#[^\n]*|\\\n)|((?:'[^']*'|"(?:[^"\\]|\\.)*"|\\.|[^ \t\r\n'"\\])+)|(['"\\\n])""", re.DOTALL)
 
 
 def dump_job(document: dict[str, Any]) -> bytes:
@@ -52,17 +56,49 @@ def read_job(source: bytes, filename: str) -> JobFile | None:
 
 
 def split_command(line: str) -> list[str]:
-    """Split a command into its words. Raise `Refusal` if it is empty or needs a shell."""
-    try:
-        words = shlex.split(line)
-    except ValueError:
-        raise Refusal("the command has an unclosed quote", field="command", hint="close the quote") from None
+    """Split a command into the words that a shell would pass. Raise `Refusal` if it is empty or needs a shell.
+
+    As in a shell, `#` starts a comment, and a backslash continues a line.
+    """
+    words: list[str] = []
+    has_ended = False
+    for token in _TOKEN.finditer(line.replace("\\\r\n", "\\\n")):
+        word, other = token[2], token[3]
+        if other == "\n":
+            has_ended = bool(words)
+        elif other == "\\":
+            raise Refusal("the command ends with a backslash", field="command", hint="remove it")
+        elif other:
+            raise Refusal("the command has an unclosed quote", field="command", hint="close the quote")
+        elif word and has_ended:
+            hint = "end a continued line with a backslash, or write `bash -eo pipefail -c '...'`"
+            raise Refusal("no shell reads the command, so it cannot have several lines", field="command", hint=hint)
+        elif word:
+            words.append(_unquoted(word))
     if not words:
         raise Refusal("the command is empty", field="command", hint="name a program")
-    if syntax := _SHELL_SYNTAX.search(_QUOTED.sub("", line)):
+    if _ASSIGNMENT.match(words[0]):
+        message = f"no shell reads the command, so {words[0][:80]} would not set a variable"
+        raise Refusal(message, field="command", hint="start the command with `env`")
+    return words
+
+
+def _unquoted(word: str) -> str:
+    """Remove a word's quotes and escapes. Raise `Refusal` if a shell would expand or interpret a part of it."""
+    expanded = (re.sub(r"\\.", "", part, flags=re.DOTALL) for part in _QUOTED.findall(word) if part[0] == '"')
+    if syntax := _SHELL_SYNTAX.search(_masked(word)) or _EXPANSION.search("".join(expanded)):
         hint = "put it in single quotes, or write `bash -eo pipefail -c '...'`"
         raise Refusal(f"no shell reads the command, so {syntax[0]} would have no effect", field="command", hint=hint)
-    return words
+    return _QUOTED.sub(_quoted_text, word)
+
+
+def _quoted_text(match: re.Match[str]) -> str:
+    part = match[0]
+    if part[0] == "'":
+        return part[1:-1]
+    if part[0] == '"':
+        return re.sub(r'\\(?:([$`"\\])|\n)', r"\1", part[1:-1])
+    return part[1:].replace("\n", "")
 
 
 def _masked(script: str) -> str:

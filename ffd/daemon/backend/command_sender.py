@@ -179,6 +179,8 @@ class CommandSender:
                 row = row_of(command.workflow, rows)
                 if row is not None and (seen is None or seen.round != row.round):
                     return None
+                if row is not None and not command.submitter_env:
+                    term.submitter_envs.require_same_variables(row, "retry", command.by)
                 await check_retry(self._deps.store, command.workflow)
                 await check_checkpoints_kept(self._deps, term, command)
                 command = msgspec.structs.replace(command, rows=rows)

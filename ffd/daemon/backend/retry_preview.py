@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 
 from ffd.core.commands import Retry
-from ffd.core.model import Workflow
+from ffd.core.model import TERMINAL, Workflow
 from ffd.core.pages import RetryPage
 from ffd.core.spec import Spec
 from ffd.daemon.backend import deferred
@@ -29,6 +29,8 @@ async def preview_with_warnings(
 ) -> RetryPage:
     """Return what a retry would do. `spec` is the definition that it would run."""
     workflow = command.workflow
+    if row.state in TERMINAL and not submitter_env:
+        term.submitter_envs.require_same_variables(row, "retry", "" if submitter_env is None else row.by)
     command, unread = await term.checks.at_retry(command, row)
     page = await term.reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
     await check_checkpoints_kept(deps, term, command)

@@ -7,7 +7,7 @@
 | Shared                             | `sbatch` tasks          | Laid over the daemon's                             |
 
 `Launch.inheritance` says how many of them a task inherits. A retry or repeat that brings no variables, as from a
-browser, gets the daemon's.
+browser, gets the daemon's. It is refused if the run had other values from its terminal.
 
 The daemon writes them to `<state>/variables/<workflow>` before the run is committed. Every later daemon uses that file,
 so that all attempts agree, and deletes it when the run ends.
@@ -20,6 +20,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,6 +34,7 @@ from ffd.core.packed_env import inherits_env
 from ffd.core.reports import WarningFound
 from ffd.core.spec import Spec, Task
 from ffd.core.state.apply import State
+from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.inheritance import inheriting_tasks
 from ffd.core.workflow.one_line import is_one_line
@@ -41,9 +43,9 @@ from ffd.daemon.execution import variable_warnings
 from ffd.daemon.execution.inherited_keys import InheritedKeys
 from ffd.daemon.execution.launch_secrets import SecretValues
 from ffd.daemon.execution.variable_checksums import VariableChecksums
-from ffd.errors import FfdError, Unavailable
+from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.host.atomic_file import replace_file
-from ffd.host.variables import BASIC_VARIABLES, GPU_LIST, inheritable, slurm_settings
+from ffd.host.variables import BASIC_VARIABLES, GPU_LIST, SESSION_VARIABLE, inheritable, slurm_settings
 from ffd.plugins.interfaces.records import Attachment, Changes
 
 Ask = Callable[[AnyCommand, Attachment | None], Awaitable[Answer]]
@@ -132,6 +134,26 @@ class SubmitterEnvs:
             warnings += variable_warnings.gpu_list_warnings(command.spec, terminal, os.environ, is_lasting)
         return replace(answer, warnings=warnings)
 
+    def require_same_variables(self, row: Workflow, action: str, user: str) -> None:
+        """Raise `Refusal` unless the daemon has the variables that a run had from its terminal.
+
+        This is for a retry or a repeat (`action`) that brings no variables. Only the run's submitter sees names.
+        """
+        if self._directory is None or not row.inherits_terminal:
+            return
+        message = f"{row.handle} had the variables of a terminal, and this {action} would run without"
+        if saved := _checksums(self._directory).load(row.id):
+            differences = saved.compare(self._own_variables())
+            names = sorted(filterfalse(SESSION_VARIABLE.fullmatch, differences.missing | differences.changed))
+            if not names:
+                return
+            message += f" its {some(names, variable_warnings.NAMES_SHOWN)}" if user == row.by else " some of them"
+        else:
+            message += " them"
+        command = "ffd retry" if action == "retry" else "ffd submit --from"
+        hint = f"use `{command}` or `ffd web --local` on the daemon's machine, in a terminal with those variables"
+        raise Refusal(message, code="conflict", field="submitter_env", hint=hint)
+
     def retry_warnings(
         self, row: Workflow, spec: Spec, again: Container[str], terminal: Mapping[str, str]
     ) -> tuple[str, ...]:
@@ -158,6 +180,8 @@ class SubmitterEnvs:
 
     def repeat_warnings(self, original: Workflow, command: Submit, terminal: Mapping[str, str]) -> tuple[str, ...]:
         """Name the variables in which a repeat from `terminal` differs from the run `original`."""
+        if command.inherits_terminal and not terminal:
+            self.require_same_variables(original, "repeat", command.by)
         plan = self._plan(command.spec, command.inherits_terminal, terminal)
         if self._directory is None or not plan.from_submitter:
             return ()
@@ -207,7 +231,7 @@ class SubmitterEnvs:
         plan = self._plan(live.dag.spec, live.row.inherits_terminal, terminal)
         if not plan.saved:
             return
-        if plan.from_submitter:
+        if plan.from_submitter or live.row.inherits_terminal:
             checksums = _checksums(directory)
             missing = checksums.compare(workflow, plan.saved).missing
             self._lost_names[workflow] = variable_warnings.relevant_names(missing, plan.from_submitter)

@@ -50,7 +50,7 @@ class Checksums(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class VariableChecksums:
-    """The checksums of recent runs. They serve only a warning, so a file that cannot be written or read is ignored."""
+    """The checksums of recent runs. A file that cannot be written or read counts as missing."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

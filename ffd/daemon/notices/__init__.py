@@ -2,7 +2,7 @@
 
     feed ─► collector ─► each user's outbox ─► message ─► mail or slack
                ▲
-           listeners
+    `api.operations.notice_listeners`
 
 The `sink` is an ordinary sink of `export`. Its receipts hold the outboxes, so unsent news is saved with the cursor and
 survives a crash. Only a daemon with a sink of the kind `user-notices` imports this package.

@@ -8,13 +8,13 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ffd.api.operations.notice_listeners import Listeners, RunFacts, Wish
 from ffd.api.operations.notices import WISHES
 from ffd.core.causes.reasons import RESTARTS
 from ffd.core.pages import PublicEvent
 from ffd.core.state.apply import State
 from ffd.daemon.clock import Clock
 from ffd.daemon.loaded_term import LoadedTerm
-from ffd.daemon.notices.listeners import Listeners, RunFacts, Wish
 from ffd.daemon.notices.outbox import HOUR_MS, MINUTE_MS, News, Outbox
 from ffd.display import terminal
 from ffd.errors import Refusal

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from ffd.client.tracker_links import TrackerLinks, find_links
 from ffd.core.model import TERMINAL
 from ffd.display import details, formatting, refs, terminal
 from ffd.errors import FfdError, Refusal
+from ffd.protocol.tracker_links import TrackerLinks, find_links
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.table import Column
 

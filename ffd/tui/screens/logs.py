@@ -75,7 +75,9 @@ class Logs(Pager):
         if self.asked.rank >= 0 or self.asked.attempt:
             return self.asked
         has_failed_item = self.asked.item >= 0 and any(page.counts.get("failed") for page in tasks)
-        if (has_failed_item or any(page.state == "failed" for page in tasks)) and (failure := await self._find_failure()):
+        if (has_failed_item or any(page.state == "failed" for page in tasks)) and (
+            failure := await self._find_failure()
+        ):
             return failure
         lead = {lead_ranks(page.roles)[0] for page in tasks}
         is_gang = any(page.replicas > 1 for page in tasks)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rich.text import Text
@@ -16,6 +15,7 @@ from ffd.client.cluster_client import new_key
 from ffd.core.pages import WorkflowPage
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
+from ffd.protocol.param_fields import ParamField, param_field
 from ffd.protocol.schedule_shapes import SchedulePage
 from ffd.protocol.shapes import SubmitResult
 from ffd.tui import state_styles
@@ -34,34 +34,25 @@ TYPE_NAMES = {bool: "bool", int: "number", float: "number", list: "list", dict: 
 
 
 class Field(NamedTuple):
-    """A parameter with its declaration, its old value, and its new value in the syntax of `-p` if it was edited."""
+    """A parameter with its old value, and its new value in the syntax of `-p` if it was edited."""
 
-    name: str
-    declared: Mapping[str, Any]
-    old: Any
+    old: ParamField
     new: str | None = None
 
     @property
-    def text(self) -> str:
-        return _as_text(self.old) if self.new is None else self.new
+    def name(self) -> str:
+        return self.old.name
 
     @property
-    def choices(self) -> list[str]:
-        """The values among which Enter switches. Empty if the value is typed."""
-        values = self.declared.get("enum") or ((False, True) if self.declared.get("type") == "bool" else ())
-        return [_as_text(value) for value in values]
+    def text(self) -> str:
+        return self.old.text if self.new is None else self.new
 
     def edited(self, text: str) -> Field:
-        return self._replace(new=None if text == _as_text(self.old) else text)
-
-
-def _as_text(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+        return self._replace(new=None if text == self.old.text else text)
 
 
 def _about(field: Field, now_ms: int) -> str:
-    limits = (f"{name} {field.declared[name]}" for name in ("min", "max", "pattern") if name in field.declared)
-    return "; ".join(filter(None, (" | ".join(field.choices), *limits, field.declared.get("description", ""))))
+    return "; ".join(filter(None, (" | ".join(field.old.choices), field.old.about)))
 
 
 FIELDS = Listing(
@@ -69,9 +60,9 @@ FIELDS = Listing(
     "name",
     (
         Column("PARAMETER", lambda field, now: field.name, 9, 24),
-        Column("TYPE", lambda field, now: str(field.declared.get("type", "")), 6, 10, worth=5),
+        Column("TYPE", lambda field, now: field.old.type, 6, 10, worth=5),
         Column("VALUE", lambda field, now: field.text, 8, 40),
-        Column("WAS", lambda field, now: "" if field.new is None else _as_text(field.old) or '""', 3, 20, worth=7),
+        Column("WAS", lambda field, now: "" if field.new is None else field.old.text or '""', 3, 20, worth=7),
         Column("ABOUT", _about, 10, worth=4),
     ),
     "no parameters",
@@ -147,7 +138,7 @@ class ParamForm(Frame):
     def action_edit(self) -> None:
         field = self._rows.table.row
         assert field is not None
-        if choices := field.choices:
+        if choices := field.old.choices:
             index = choices.index(field.text) + 1 if field.text in choices else 0
             self._show(field.edited(choices[index % len(choices)]))
         elif field.text != terminal.cell(field.text).strip():
@@ -208,8 +199,9 @@ class NewRun(ParamForm):
         source = await client.source(str(self._run.id))
         if source.command:  # A one-line job has no parameters.
             self._is_job = True
-            return [Field("command", {"description": "only the command changes; the options stay"}, source.command)]
-        return [Field(name, declared, source.params.get(name)) for name, declared in source.declared_params.items()]
+            return [Field(ParamField("command", "", source.command, (), "only the command changes; the options stay"))]
+        declared = source.declared_params
+        return [Field(param_field(name, declared[name], source.params.get(name))) for name in declared]
 
     async def _submit(self, client: Client, *, dry_run: bool) -> SubmitResult:
         return await client.in_project(self._run.project).submit(**self._options, dry_run=dry_run)
@@ -255,7 +247,7 @@ class ScheduledRun(ParamForm):
     async def load(self, client: Client) -> Sequence[Field]:
         page = await client.schedule(self._schedule.name, self._schedule.project)
         values = (page.params or {}).items()
-        return [Field(name, {"type": TYPE_NAMES.get(type(value), "")}, value) for name, value in values]
+        return [Field(param_field(name, {"type": TYPE_NAMES.get(type(value), "")}, value)) for name, value in values]
 
     async def confirm(self) -> bool:
         question = f"Run {self._schedule.name} ({self._schedule.project}) now, with your permissions?"

@@ -1,12 +1,12 @@
 // The actions on a run. Each asks once, in the words of the command line and the terminal dashboard.
 
 import { ApiError, get, messageOf, post, url } from "./api.js";
-import { button, confirm, denialOf, warn } from "./dialogs.js";
+import { button, confirm, denialOf, notices, report, warn } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { repeatRun } from "./new-run.js";
 import { href } from "./router.js";
-import { checkbox, link, note, toast } from "./widgets.js";
+import { checkbox, link, note } from "./widgets.js";
 
 /** @typedef {import("./run-data.js").RunData} RunData */
 
@@ -20,6 +20,8 @@ export class Permissions {
   #verdicts = new Map();
   /** Why the user may not start a run in this run's project, or "". */
   repeatDenial = "";
+  /** Why no notice about the run can reach the user, or "" if one can. @type {string | undefined} */
+  noticeDenial;
 
   /** @param {AbortSignal} signal */
   constructor(signal) {
@@ -34,6 +36,7 @@ export class Permissions {
       this.#verdicts.set(name, await get("can", params, this.signal));
     }));
     this.repeatDenial = await denialOf(this.signal, "submit", run.project);
+    if (!format.hasEnded(run.state)) this.noticeDenial ??= (await readNotices(run, this.signal)).obstacle;
   }
 
   /** Say why the user may not approve a task or, without one, change the run. Return "" if they may. */
@@ -58,7 +61,8 @@ export function send({ id, round = 1 }, verb, body, key) {
 
 /** @param {RunData} data @param {string | undefined} taskName @param {Permissions} permissions @param {() => void} done */
 export function runButtons({ run, tasks }, taskName, permissions, done) {
-  const repeat = button("New run from this", permissions.repeatDenial, () => repeatRun(run));
+  const isShell = Object.hasOwn(run.labels ?? {}, "ffd-shell");
+  const repeat = !isShell && button("New run from this", permissions.repeatDenial, () => repeatRun(run));
   if (run.archived) return [repeat];
   const denial = permissions.denial();
   const label = `${run.handle} (${run.project})`;
@@ -76,7 +80,7 @@ export function runButtons({ run, tasks }, taskName, permissions, done) {
   const hasEnded = format.hasEnded(run.state);
   return [
     repeat,
-    !hasEnded && button("Notify me", "", () => notify(run, done)),
+    !hasEnded && permissions.noticeDenial === "" && button("Notify me", "", () => notify(run, done).catch(showRefusal)),
     !hasEnded && !run.verdict && button("Priority", denial, () => setPriority(run, done)),
     run.state === "running" && simple("Suspend", "Running tasks continue, but no new tasks start."),
     run.state === "suspended" && simple("Resume", "Its tasks can start again."),
@@ -86,15 +90,27 @@ export function runButtons({ run, tasks }, taskName, permissions, done) {
   ];
 }
 
+/** @param {Api.WorkflowPage} run @param {AbortSignal} [signal] @returns {Promise<Api.RunNotices>} */
+function readNotices(run, signal) {
+  return get(url`workflows/${run.id}/notices`, {}, signal);
+}
+
+/** @param {unknown} error */
+function showRefusal(error) {
+  report("That cannot be done here", notices([messageOf(error)]));
+}
+
 /** Ask for messages about a run, which every reader may do. @param {Api.WorkflowPage} run @param {() => void} done */
-function notify(run, done) {
+async function notify(run, done) {
   const labels = { start: "When it starts", problem: "When it has a problem", end: "When it ends" };
-  const kinds = new Set(Object.keys(labels));
+  const view = location.hash;
+  const kinds = new Set((await readNotices(run)).on ?? Object.keys(labels));
+  if (location.hash !== view || document.querySelector("dialog")) return; // The user has moved on, or clicked twice.
   confirm({
     question: `Get messages about ${run.handle} (${run.project})?`,
     verb: "Save",
     content: Object.entries(labels).map(([kind, label]) =>
-      h("p", {}, checkbox(label, true, (checked) => (checked ? kinds.add(kind) : kinds.delete(kind))))),
+      h("p", {}, checkbox(label, kinds.has(kind), (checked) => (checked ? kinds.add(kind) : kinds.delete(kind))))),
     async act(key) {
       /** @type {Api.NoticePage} */
       const { deliveries = [] } = await post("notify", { ref: String(run.id), on: [...kinds] }, key);
@@ -183,7 +199,7 @@ async function retry(run, task, done, item) {
     const question = `Retry ${run.handle}${task ? `/${task}` : ""}${item === undefined ? "" : `[${item}]`} (${run.project})?`;
     confirm({ question, verb: "Retry", content: [lines, choice], isDestructive: Boolean(plain.lost), act }, done);
   } catch (error) {
-    toast(messageOf(error));
+    showRefusal(error);
   }
 }
 

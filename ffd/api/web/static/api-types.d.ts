@@ -59,7 +59,8 @@ declare namespace Api {
     idle_gpus?: number; unmeasured_gpus?: number; }
   interface IncompleteScore { item: number; value: number; beats_best: boolean; }
   interface InputPage { reference: string; uri: string; workflow: number; handle: string; by?: string; }
-  interface ItemList { items: Array<ItemPage>; next: number | null; }
+  interface ItemList { items: Array<ItemPage>; next: number | null;
+    failed_ranks?: Record<string, Record<string, number>>; redundant_metrics?: Array<string>; }
   interface ItemPage { workflow: string; task: string; item: number; state: string; attempt?: number;
     user_failures?: number; infra_failures?: number; nodes?: Array<string>; since_at_ms?: number; ran_ms?: number;
     retry_at_ms?: number; outputs?: Record<string, any>; progress?: Record<string, any>; cause?: Cause | null;
@@ -72,14 +73,12 @@ declare namespace Api {
     values: Array<number | string>; times_ms: Array<number>; variables?: Record<string, any>; gaps?: Array<number>;
     point_count?: number; offset?: number; reused_from?: string; }
   interface JsonSeriesPage { series?: Array<JsonSeries>; names?: Array<string>; warnings?: Array<string>; next?: string;
-    dropped_reason?: string; }
+    dropped_reason?: string; redundant?: Array<string>; }
   interface LogBytes { attempt: number; offset: number; next_offset: number; eof: boolean; dropped_bytes: number;
     notice: string; data: string; }
   interface LogMatch { offset: number; text: string; }
   interface LogMatches { attempt: number; offset: number; next_offset: number; eof: boolean; dropped_bytes: number;
     notice: string; matches: Array<LogMatch>; unfinished: LogMatch | null; }
-  interface LogPiece { attempt: number; rank: number; offset: number; next_offset: number; dropped_bytes: number;
-    eof: boolean; text: string; dropped_reason?: string; dropped_detail?: string; }
   interface MapNode { name: string; total_millis: number; state?: string; used_millis?: Record<string, number>;
     quarantined_count?: number; held_millis?: number; problems?: Array<string>; resting_count?: number;
     reserved_millis?: number; reserved_for?: string; }
@@ -109,6 +108,7 @@ declare namespace Api {
   interface OverviewPage { resource: string; total_millis?: number; used_millis?: number; tenants?: Array<TenantUse>;
     omitted_tenants_count?: number; pending?: Array<PendingGroup>; alerts?: Array<Alert>; trends?: Array<TrendPoint>;
     trend_step_ms?: number; gpu_phases?: GpuPhases | null; }
+  interface ParamField { name: string; type: string; text: string; choices: Array<string>; about: string; }
   interface PendingGroup { cause: string; task_count?: number; gpu_millis?: number; example?: string;
     example_label?: string; is_stuck?: boolean; is_estimate?: boolean; kind?: string; }
   interface QueueList { queue: Array<QueuePage>; }
@@ -133,6 +133,7 @@ declare namespace Api {
   interface RoleBinding { subject: string; project: string; role: string; source?: string; display_name?: string; }
   interface RunDiff { a: ComparedRun; b: ComparedRun; differences?: Array<Difference>; unknown?: Array<Unknown>;
     omitted?: Record<string, number>; never_seen?: Array<string>; outputs?: Array<Difference>; }
+  interface RunNotices { on?: Array<string> | null; obstacle?: string; }
   interface RunRow { id: number; handle: string; name: string; project: string; state: string; verdict?: string;
     priority?: number; by?: string; round?: number; description?: string; labels?: Record<string, string>;
     params?: Record<string, any>; task_count?: number; counts?: Record<string, number>; accepted_at_ms?: number;
@@ -163,7 +164,7 @@ declare namespace Api {
     next_at_ms?: number; last_workflow_id?: number; filename?: string; code?: string; history?: Array<ScheduleRun>;
     upcoming_at_ms?: Array<number>; warnings?: Array<string>; owner_display_name?: string; is_paused_by_user?: boolean;
     params?: Record<string, any> | null; priority?: number | null; digest?: string; source?: ScheduleFiles | null;
-    release?: string; }
+    release?: string; fields?: Array<ParamField>; }
   interface ScheduleRun { due_at_ms: number; outcome: string; workflow?: string; detail?: string; }
   interface ScheduleSource { filename: string; format: string; source: string; documents?: Record<string, string>;
     params?: Record<string, any>; params_text?: Record<string, string>; labels?: Record<string, string>;
@@ -173,7 +174,8 @@ declare namespace Api {
   interface ShareList { shares: Array<SharePage>; }
   interface SharePage { tenant: string; parent?: string; weight?: number; dominant?: string; share?: number; }
   interface SourceReply { filename: string; format: string; source: string; documents: Record<string, string>;
-    declared_params: Record<string, any>; params: Record<string, any>; is_python: boolean; command?: string; }
+    declared_params: Record<string, any>; params: Record<string, any>; is_python: boolean; command?: string;
+    fields?: Array<ParamField>; directory?: string; }
   interface StreakPage { text: string; error_count?: number; gpus?: Array<number>; is_suspect?: boolean;
     rest_until_at_ms?: number; resting_gpus?: Array<number>; }
   interface SubmitResult { workflow: number; handle: string; project: string; duplicate?: boolean;
@@ -195,6 +197,9 @@ declare namespace Api {
     unconfirmed_ms?: number; failures?: Record<string, number>; is_partial?: boolean; repeated_ms?: number;
     avoidable_ms?: number; }
   interface Timetable { cron?: string; timezone?: string; overlap?: string; catch_up_ms?: number; on?: string; }
+  interface TrackerLink { tracker: string; url: string; task: string; item: number | null; attempt: number;
+    rank: number; }
+  interface TrackerLinks { links?: Array<TrackerLink>; is_partial?: boolean; }
   interface TrendPoint { used_permille?: number; queued_count?: number; failed_count?: number; }
   interface Unknown { kind: string; name: string; reason: string; tasks?: Array<string>; task_count?: number; }
   interface UsagePage { project?: string; user?: string; model?: string; gpu_hours?: number;

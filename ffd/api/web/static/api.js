@@ -86,24 +86,19 @@ export async function get(path, params, signal, prefer) {
   return result;
 }
 
-/** Return a response's JSON without parsing it. @param {string} path @param {Params} params */
-export async function getText(path, params) {
-  return (await request(path, params, {})).text().catch(noResponse);
-}
-
 export function idempotencyKey() {
   return crypto.getRandomValues(new Uint32Array(4)).join("-");
 }
 
 /**
  * @param {string} path
- * @param {object | string} body A string is JSON already.
+ * @param {object} body
  * @param {string} [key] Makes a repeated request harmless.
  * @returns {Promise<any>}
  */
 export async function post(path, body, key = idempotencyKey(), method = "POST") {
   const headers = { "Content-Type": "application/json", "Idempotency-Key": key };
-  return parse(await request(path, {}, { method, body: typeof body === "string" ? body : JSON.stringify(body), headers }));
+  return parse(await request(path, {}, { method, body: JSON.stringify(body), headers }));
 }
 
 /** @param {unknown} error */

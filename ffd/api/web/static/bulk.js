@@ -57,11 +57,11 @@ async function checkRetry(run) {
   return { warnings };
 }
 
-/** @param {import("./compare.js").Selection} selection @param {Api.WorkflowPage[]} listed The rows of the page. @param {() => void} done */
-export function bulkButtons(selection, listed, done) {
+/** @param {import("./compare.js").Selection} selection @param {Api.WorkflowPage[]} listed The rows of the page. @param {string} denial @param {() => void} done */
+export function bulkButtons(selection, listed, denial, done) {
   const { length } = selection.refs;
   return length > 0 && Object.keys(ACTIONS).map((verb) =>
-    button(`${verb} ${length}`, "", () => ask(verb, selection, listed, done).catch((error) => toast(messageOf(error))), verb === "Cancel" ? "danger" : ""));
+    button(`${verb} ${length}`, denial, () => ask(verb, selection, listed, done).catch((error) => toast(messageOf(error))), verb === "Cancel" ? "danger" : ""));
 }
 
 /** @param {Api.WorkflowPage} run */

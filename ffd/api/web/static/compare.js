@@ -123,7 +123,7 @@ async function readSubject(ref, index, runs, signal) {
     const sources = sourcesOfRun(run, tasks).map((source) => ({ ...source, prefix, suffix, color: color(index) }));
     return { ref, label: prefix, description, command, marks, state: format.runState(run), took: format.took(run), values, sources };
   }
-  /** @type {Api.ItemTable} */
+  /** @type {Api.ItemList} */
   const { items: [item], redundant_metrics = [] } = await get(url`workflows/${run.id}/tasks/${task}/items`, { after: Number(number) - 1, limit: 1, history: true }, signal);
   const label = `${prefix}/${task}[${number}]`;
   if (!item) return { ref, label, state: "not found", took: "", values, marks, sources: [] };

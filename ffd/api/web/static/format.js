@@ -186,13 +186,13 @@ export function progress({ step, total, ...metrics } = {}) {
 }
 
 /** Describe how an attempt ended, e.g. `rank 1 on n3: exit code 137 (oom)`. @param {Api.Cause | null} [cause] */
-export function causeText(cause) {
+export function causeText(cause, replicas = 1) {
   if (!cause) return "";
   const { kind, reason, message = "", signal, exit_code = -1, rank = -1, node } = cause;
   if (reason === "restart" || reason === "nan") return message;
   const code = signal ? `killed by signal ${signal}` : exit_code > 0 ? `exit code ${exit_code}` : "";
   const what = !code ? kind : kind === "error" ? code : `${code} (${kind})`;
-  const where = [rank > 0 && `rank ${rank}`, node && `on ${node}`].filter(Boolean).join(" ");
+  const where = [(rank > 0 || (rank === 0 && replicas > 1)) && `rank ${rank}`, node && `on ${node}`].filter(Boolean).join(" ");
   const error = code ? message.replace(/^(exit code \d+|killed by \w+(?: \d+)?)(: |$)/, "") : message;
   const hang = cause.hang;
   if (hang && hang.kind !== "unknown") return `${hang.text}; then ${[what, error].filter(Boolean).join(": ")}`;

@@ -31,7 +31,7 @@ export function itemsPanel(signal, subject) {
   const selection = new Selection(draw);
   const sort = param("sort");
   const first = numberParam("first") ?? 0; // an item's index or, in a sorted table, a position
-  /** @type {Api.ItemTable} */
+  /** @type {Api.ItemList} */
   let page;
   /** @type {import("./ranking.js").Ranked | undefined} */
   let ranking;
@@ -71,7 +71,7 @@ export function itemsPanel(signal, subject) {
     const isFinal = format.hasEnded(subject.run.state); // The run may end while the response is on its way.
     const history = (subject.task.item_count ?? 1) <= MAX_ITEMS_WITH_METRICS;
     ranking = await readRanking(subject.run, subject.task, signal);
-    /** @type {Api.ItemTable} */
+    /** @type {Api.ItemList} */
     let read = { items: [], next: isOrdered() ? -1 : first - 1 };
     do {
       const params = { after: read.next ?? -1, limit: isOrdered() ? READ_COUNT : PAGE_COUNT, state: param("state"), history };
@@ -90,7 +90,7 @@ function label(item) {
   return `${item.task}[${item.item}]`;
 }
 
-/** @param {import("./task.js").Subject} subject @param {Api.ItemTable} page @param {Api.Ranking} [ranking] @returns {Field[]} */
+/** @param {import("./task.js").Subject} subject @param {Api.ItemList} page @param {Api.Ranking} [ranking] @returns {Field[]} */
 function fieldsOf({ run, task }, { items, redundant_metrics = [] }, ranking) {
   /** @param {(item: Api.ItemPage) => Record<string, unknown> | undefined} read */
   const namesIn = (read) => [...new Set(items.flatMap((item) => Object.keys(read(item) ?? {})))];

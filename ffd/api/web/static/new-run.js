@@ -1,35 +1,55 @@
 // "New run from this": a form of the run's parameters or command. A dry run checks the changes before they start a run.
 
-import { ApiError, getText, idempotencyKey, messageOf, parseJson, post, url } from "./api.js";
+import { ApiError, get, idempotencyKey, messageOf, post, url } from "./api.js";
 import { quoted } from "./command.js";
 import { notices, report } from "./dialogs.js";
 import { h, patch } from "./dom.js";
-import { bodyWith, ParamForm } from "./param-form.js";
+import { ParamForm } from "./param-form.js";
 import { href } from "./router.js";
-import { copyButton, facts, link, openDialog, toast } from "./widgets.js";
+import { checkbox, copyButton, facts, link, openDialog, toast } from "./widgets.js";
+
+/** The fields of the refusals that no edit in the form can avoid. */
+const NEEDS_TERMINAL = ["submitter_env", "base_dir"];
 
 /** @param {Api.WorkflowPage} run */
 export async function repeatRun(run) {
   const view = location.hash;
+  /** @type {Api.SourceReply | undefined} */
+  let source;
+  /** @type {Api.SubmitResult | ApiError} */
+  let first;
   try {
-    const reply = await getText(url`workflows/${run.id}/source`, {});
-    /** @type {Api.SourceReply} */
-    const source = parseJson(reply);
-    if (location.hash !== view || document.querySelector("dialog")) return; // The user has moved on, or clicked twice.
-    openForm(run, new ParamForm(source.declared_params, reply), source.command);
+    source = await get(url`workflows/${run.id}/source`, {});
+    first = await post("workflows", { from_run: String(run.id), dry_run: true, ...placeOf(source?.directory) });
   } catch (error) {
-    report(`${run.handle} cannot be repeated here`, notices([messageOf(error)]));
+    if (!(error instanceof ApiError)) throw error;
+    first = error;
   }
+  if (location.hash !== view || document.querySelector("dialog")) return; // The user has moved on, or clicked twice.
+  const title = `${run.handle} cannot be repeated here`;
+  if (!source || (first instanceof ApiError && first.status === 403)) report(title, notices([messageOf(first)]));
+  else if (first instanceof ApiError && NEEDS_TERMINAL.includes(first.field)) {
+    report(title, notices([first.message]), commandFor(run, source, first.field === "base_dir" && !source.directory ? ["--code", "."] : []));
+  } else openForm(run, source, first);
 }
 
-/** @param {Api.WorkflowPage} run @param {ParamForm} params @param {string} [command] That of a one-line job. */
-function openForm(run, params, command = "") {
+/** Return the fields that run a repeat where a run without a code snapshot ran, as `--here` does. */
+function placeOf(directory = "") {
+  return directory ? { here: true, base_dir: directory } : {};
+}
+
+/** @param {Api.WorkflowPage} run @param {Api.SourceReply} source @param {Api.SubmitResult | ApiError} first The dry run without changes. */
+function openForm(run, source, first) {
+  const { command = "", directory } = source;
+  const params = new ParamForm(source.fields ?? []);
   const commandInput = h("textarea", { rows: 3, spellcheck: "false", required: true }, command);
   const original = commandInput.value; // The browser has normalized the line breaks.
   const newCommand = () => (commandInput.value === original ? "" : commandInput.value);
   const alone = command
     ? h("label", { class: "field" }, h("span", {}, h("b", {}, "Command"), " ", h("small", {}, "the job's code and options stay")), commandInput)
     : h("p", { class: "muted" }, "This run has no parameters.");
+  const consent = checkbox(`Run in ${directory}, with its files as they are now. This can overwrite the outputs of ${run.handle}.`, false, () => {});
+  const isAllowed = /** @type {HTMLInputElement} */ (consent.firstChild);
   const question = `New run from ${run.handle} (${run.project})`;
   const outcome = h("div", { role: "status" });
   const submit = h("button", { class: "primary" }, "Preview");
@@ -37,52 +57,55 @@ function openForm(run, params, command = "") {
   const back = h("button", { type: "button", onclick: () => dialog.close() }, "Back");
   const form = h("form", {}, h("h2", {}, question),
     params.elements.length ? params.elements : alone,
-    outcome, h("div", { class: "buttons" }, back, submit));
+    directory && h("p", {}, consent), outcome, h("div", { class: "buttons" }, back, submit));
   const dialog = openDialog(question, form);
   /** The dry run of the values in the form, once there is one. @type {Api.SubmitResult | undefined} */
   let preview;
   let key = idempotencyKey(); // changes with the values, and stays the same after a lost response
 
-  /** Make the dry run or, if the form's values have had one, start the run. */
-  async function advance() {
-    const sentKey = key;
-    /** @type {import("./param-form.js").Edit[]} */
-    let edits = [];
-    submit.disabled = true;
-    try {
-      edits = params.edits();
-      const body = bodyWith({ from_run: String(run.id), dry_run: !preview, command: newCommand() || undefined }, edits);
-      if (preview) {
-        const shown = preview.warnings;
-        const started = await post("workflows", body, key);
-        dialog.close();
-        return showStarted(started, shown);
-      }
-      /** @type {Api.SubmitResult} */
-      const result = await post("workflows", body);
-      if (key !== sentKey) return; // The user has edited a value meanwhile.
-      preview = result;
-      patch(outcome, summary(result));
-      patch(submit, "Start run");
-    } catch (error) {
-      const needsTerminal = error instanceof ApiError && error.field === "from_run" && error.status === 409;
-      if (!dialog.open) toast(messageOf(error));
-      patch(outcome, h("p", { class: "error" }, messageOf(error)), needsTerminal && commandFor(run, edits, newCommand()));
-    } finally {
-      submit.disabled = false;
-    }
+  /** @param {unknown} answer That of a dry run, an error, or nothing after an edit. */
+  function show(answer) {
+    preview = answer && !(answer instanceof Error) ? /** @type {Api.SubmitResult} */ (answer) : undefined;
+    isAllowed.required = Boolean(preview);
+    patch(submit, preview ? "Start run" : "Preview");
+    patch(outcome, preview && summary(preview), answer instanceof Error && failure(answer));
   }
 
-  form.oninput = () => {
-    [preview, key] = [undefined, idempotencyKey()];
-    patch(outcome);
-    patch(submit, "Preview");
+  /** @param {Error} error */
+  function failure(error) {
+    const needsOption = error instanceof ApiError && error.field === "from_run" && error.status === 409;
+    const options = Object.entries(params.edits()).flatMap(([name, text]) => ["-p", `${name}=${text}`]);
+    return [h("p", { class: "error" }, error.message), ...(needsOption ? commandFor(run, source, options, newCommand()) : [])];
+  }
+
+  /** Make the dry run or, if the form's values have had one, start the run. */
+  async function advance() {
+    const [sentKey, shown] = [key, preview];
+    const body = { from_run: String(run.id), dry_run: !shown, params_text: params.edits(), command: newCommand(), ...placeOf(directory) };
+    submit.disabled = true;
+    try {
+      const result = await post("workflows", body, shown && key);
+      if (shown) {
+        dialog.close();
+        showStarted(result, shown.warnings);
+      } else if (key === sentKey) show(result); // Otherwise, the user has edited a value meanwhile.
+    } catch (error) {
+      if (dialog.open) patch(outcome, failure(/** @type {Error} */ (error)));
+      else toast(messageOf(error));
+    }
+    submit.disabled = false;
+  }
+
+  form.oninput = ({ target }) => {
+    if (target === isAllowed) return;
+    key = idempotencyKey();
+    show(undefined);
   };
   form.onsubmit = (event) => {
     event.preventDefault();
     advance();
   };
-  advance();
+  show(first);
 }
 
 /** @param {Api.SubmitResult} result */
@@ -95,13 +118,13 @@ function summary({ repeat, warnings = [], unfit }) {
 }
 
 /**
- * Show the command to which the user can add the option that a refusal names.
- * @param {Api.WorkflowPage} run @param {import("./param-form.js").Edit[]} edits @param {string} jobCommand The edited one, or "".
+ * Show the command that makes the same request from a terminal.
+ * @param {Api.WorkflowPage} run @param {Api.SourceReply} source @param {string[]} options @param {string} [jobCommand] The edited one.
  */
-function commandFor(run, edits, jobCommand) {
-  const words = ["ffd", "submit", "--project", run.project, "--from", run.handle, ...edits.flatMap(({ name, text }) => ["-p", `${name}=${text}`])];
-  const command = words.map(quoted).join(" ") + (jobCommand && ` -- ${jobCommand}`);
-  return [h("p", { class: "note" }, "To add an option such as --here, use this command in a terminal:"), h("pre", {}, command), copyButton(command, "Copy command")];
+function commandFor(run, { directory }, options, jobCommand = "") {
+  const words = ["ffd", "submit", "--project", run.project, "--from", run.handle, ...(directory ? ["--here"] : []), ...options];
+  const command = (directory ? `cd ${quoted(directory)} && ` : "") + words.map(quoted).join(" ") + (jobCommand && ` -- ${jobCommand}`);
+  return [h("p", { class: "note" }, "The command for a terminal:"), h("pre", {}, command), copyButton(command, "Copy command")];
 }
 
 /** Open a new run, or first report the warnings that the user has not seen. @param {Api.SubmitResult} result @param {string[]} [shown] */

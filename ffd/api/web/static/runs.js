@@ -3,6 +3,7 @@
 import { get, parse, poll, request, url } from "./api.js";
 import { bulkButtons, MAX_SELECTED } from "./bulk.js";
 import { Selection } from "./compare.js";
+import { denialOf } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { go, href, hrefWith, numberParam, param, query, remember } from "./router.js";
@@ -41,6 +42,7 @@ export function runsView(signal) {
   /** Why runs wait, by ID. @type {Map<number, string>} */
   let reasons = new Map();
   let asked = { ids: "", atMs: 0 };
+  let denial = ""; // why the user may change no run
   let fittingCount = Infinity; // how many default columns the window has room for
 
   /** Draw the columns in the URL, or else as many default columns as fit. */
@@ -61,7 +63,7 @@ export function runsView(signal) {
   function drawColumns(chosen) {
     const all = valueColumns(page.runs);
     const shown = page.sort && !chosen.includes(`outputs.${page.sort}`) ? [`outputs.${page.sort}`, ...chosen] : chosen;
-    patch(tools, bulkButtons(selection, page.runs, refresh), columnChooser([...new Set([...all, ...shown])], shown, draw), selection.button());
+    patch(tools, bulkButtons(selection, page.runs, denial, refresh), columnChooser([...new Set([...all, ...shown])], shown, draw), selection.button());
     const { next } = page;
     patch(
       list,
@@ -82,7 +84,7 @@ export function runsView(signal) {
     if (page) draw();
   }, { signal });
   const { errors, refresh } = poll(signal, async () => {
-    page = await readPage(first, signal);
+    [page, denial] = await Promise.all([readPage(first, signal), denialOf(signal, "cancel")]);
     draw();
     const waiting = page.runs.filter(mayWait).slice(0, REASONS_COUNT);
     const ids = waiting.map((run) => run.id).join();

@@ -1,11 +1,11 @@
 // The list of schedules, with pause, resume and run. `?name=NAME&of=PROJECT` adds one schedule's history and files.
 
-import { get, getText, messageOf, parseJson, poll, post, url } from "./api.js";
+import { get, messageOf, poll, post, url } from "./api.js";
 import { button, confirm, denialOf, warn } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { showStarted } from "./new-run.js";
-import { bodyWith, ParamForm } from "./param-form.js";
+import { ParamForm } from "./param-form.js";
 import { href, param, queryString, refHref } from "./router.js";
 import { fileCards } from "./source.js";
 import { badge, card, link, note, ready, table, toast, valuesCard } from "./widgets.js";
@@ -79,7 +79,7 @@ function label({ name, project }) {
   return `${name} (${project})`;
 }
 
-/** @param {Api.SchedulePage} schedule @param {string} verb @param {object | string} body @param {string} key */
+/** @param {Api.SchedulePage} schedule @param {string} verb @param {object} body @param {string} key */
 function send({ name, project }, verb, body, key) {
   return post(url`schedules/${name}:${verb}` + queryString({ project }), body, key);
 }
@@ -105,44 +105,25 @@ function resume(schedule, done) {
   }, done);
 }
 
-/** Start an extra run. A schedule reports only the parameters that it sets, so the others are entered as text. @param {Api.SchedulePage} schedule */
+/** Start an extra run. @param {Api.SchedulePage} schedule */
 async function run(schedule) {
   const view = location.hash;
-  const reply = await getText(url`schedules/${schedule.name}`, { project: schedule.project }).catch((error) => toast(messageOf(error)));
-  if (!reply || location.hash !== view || document.querySelector("dialog")) return;
-  /** @type {Api.ScheduleReply} */
-  const stored = parseJson(reply);
-  const values = stored.params ?? {};
-  const form = new ParamForm(Object.fromEntries(Object.entries(values).map(([name, value]) => [name, { type: typeOf(value) }])), reply);
-  const others = h("textarea", { rows: 2, spellcheck: "false" });
+  /** @type {Api.ScheduleReply | undefined} */
+  const stored = await get(url`schedules/${schedule.name}`, { project: schedule.project, source: true }).catch((error) => toast(messageOf(error)));
+  if (!stored || location.hash !== view || document.querySelector("dialog")) return;
+  const form = new ParamForm(stored.fields ?? []);
   confirm({
     question: `Run ${label(schedule)} now?`,
     verb: "Start run",
     content: [
       form.elements,
-      h("label", { class: "field" }, "Other parameters, one NAME=VALUE on each line", others),
       h("p", {}, "The run belongs to you. Changed parameters apply only to this run."),
     ],
     async act(key) {
       /** @type {Api.SubmitResult} */
-      const result = await send(schedule, "run", bodyWith({ params_text: assignments(others.value) }, form.edits()), key);
+      const result = await send(schedule, "run", { params_text: form.edits() }, key);
       showStarted(result);
       return `${result.handle} submitted`;
     },
   }, () => {});
-}
-
-/** @param {unknown} value */
-function typeOf(value) {
-  if (typeof value === "number" || value instanceof format.LongInteger) return "number";
-  return typeof value === "string" ? "string" : typeof value === "boolean" ? "bool" : "json";
-}
-
-/** Parse lines of `NAME=VALUE`. @param {string} text */
-function assignments(text) {
-  return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map((line) => {
-    const [, name, value] = /^\s*([^=\s]+)\s*=(.*)$/.exec(line) ?? [];
-    if (!name) throw new Error(`Write "${line}" as NAME=VALUE.`);
-    return [name, value];
-  }));
 }

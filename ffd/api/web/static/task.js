@@ -11,7 +11,6 @@ import { logPanel } from "./log.js";
 import { href, numberParam, param } from "./router.js";
 import { runHref } from "./run-data.js";
 import { timeline } from "./timeline.js";
-import { readLinks } from "./tracker-links.js";
 import { badge, card, empty, facts, link, note, stateIcon, table, tabs, valuesCard } from "./widgets.js";
 
 /** @typedef {import("./run-data.js").RunData} RunData */
@@ -90,12 +89,14 @@ export function taskPanel(signal, data, name, buttons) {
     program = programs.find((each) => each.name === name)
       ?? programs.find((each) => new RegExp(`^${each.name.replaceAll("_n__", "_(n|\\d+)__")}$`).test(name));
     draw();
-    if (subject.item?.attempt) trackers = await readLinks(data.run.id, subject.item, signal);
+    /** @type {Api.TrackerLinks} */
+    const { links = [] } = subject.item?.attempt ? await get(url`workflows/${data.run.id}/tasks/${name}/trackers`, { item: index }, signal) : {};
+    trackers = links.map((each) => each.url);
     draw();
     return format.hasEnded((subject.item ?? subject.task).state) ? Infinity : 6 * REFRESH_MS;
   });
   const reader = index === undefined ? undefined : poll(signal, async () => {
-    /** @type {Api.ItemTable} */
+    /** @type {Api.ItemList} */
     const { items, failed_ranks = {}, redundant_metrics = [] } = await get(url`workflows/${data.run.id}/tasks/${name}/items`, { after: index - 1, limit: 1, history: true }, signal);
     if (items[0]?.state !== subject.item?.state || items[0]?.attempt !== subject.item?.attempt) extras?.refresh();
     subject.item = items[0];

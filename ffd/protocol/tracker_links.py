@@ -1,4 +1,4 @@
-"""Find links to Weights & Biases (W&B) and MLflow runs in task logs, for `ffd describe` and the dashboard.
+"""Find links to Weights & Biases (W&B) and MLflow runs in task logs, for `ffd describe` and the dashboards.
 
 The libraries print these lines, with or without colors and emoji:
 
@@ -7,8 +7,7 @@ The libraries print these lines, with or without colors and emoji:
     View run NAME at: https://HOST/#/experiments/7/runs/ID                     when an MLflow run ends
     View run NAME at: https://HOST/ml/experiments/7/runs/ID                    the same on Databricks
 
-The client searches the start and the end of each log. The daemon therefore only serves ordinary log reads, and checks
-the permission for them.
+The search reads only the start and the end of each log, with the caller's permissions.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import anyio
 import msgspec
@@ -26,7 +25,6 @@ from ffd.errors import FfdError, Refusal
 from ffd.protocol.gang_roles import lead_ranks
 
 if TYPE_CHECKING:
-    from ffd.client.client import Client
     from ffd.protocol.shapes import LogChunk
 
 MAX_ITEMS = 1_000  # a larger workflow or task is not searched, because the daemon may have to load it for each read
@@ -110,6 +108,16 @@ def parse_links(text: str) -> Iterator[tuple[str, str]]:
                 yield tracker, url
 
 
+class LogSource(Protocol):
+    """The methods of `client.Client` that a search needs."""
+
+    async def items(self, ref: str, task: str, /) -> Sequence[ItemPage]: ...
+
+    async def read_log(
+        self, ref: str, task: str, /, *, item: int, attempt: int, rank: int, offset: int, limit_bytes: int
+    ) -> LogChunk: ...
+
+
 class _Log(NamedTuple):
     task: str
     item: int | None
@@ -118,7 +126,7 @@ class _Log(NamedTuple):
 
 
 async def find_links(
-    client: Client, workflow: str, tasks: Sequence[TaskPage], items: Sequence[ItemPage] = ()
+    client: LogSource, workflow: str, tasks: Sequence[TaskPage], items: Sequence[ItemPage] = ()
 ) -> TrackerLinks:
     """Search the logs of `tasks`. For a single task, `items` can select some of its items.
 
@@ -156,7 +164,7 @@ async def find_links(
 
 
 async def _select_logs(
-    client: Client, workflow: str, tasks: Sequence[TaskPage], items: Sequence[ItemPage]
+    client: LogSource, workflow: str, tasks: Sequence[TaskPage], items: Sequence[ItemPage]
 ) -> list[_Log]:
     """Return the logs that can have links, latest attempts first. Stop at one more than `MAX_LOGS`.
 
@@ -191,7 +199,7 @@ async def _select_logs(
     return list(islice(chain.from_iterable(by_age), MAX_LOGS + 1))
 
 
-async def _read_ends(client: Client, workflow: str, log: _Log) -> str:
+async def _read_ends(client: LogSource, workflow: str, log: _Log) -> str:
     """Return the start and the end of a log, without the lines that are cut where bytes were left out."""
     size = WINDOW_BYTES
 

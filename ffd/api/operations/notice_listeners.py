@@ -86,6 +86,10 @@ class Listeners:
 
     def of_run(self, run: RunFacts) -> dict[str, Wish]:
         """Return the wish of each user who wants any news about the run."""
+        return {user: wish for user, wish in self.all_of_run(run).items() if wish.kinds}
+
+    def all_of_run(self, run: RunFacts) -> dict[str, Wish]:
+        """Return each user's wish about the run, even if it is to hear nothing."""
         wishes = {}
         for user in (run.by, run.retried_by):
             if (stored := self._by_user.get(user)) and not run.is_shell:
@@ -95,4 +99,4 @@ class Listeners:
             wishes[run.by] = Wish(label_kinds(run.label), is_explicit=True)
         for user, kinds in self._by_run.get(run.id, {}).items():
             wishes[user] = Wish(kinds, is_explicit=True)
-        return {user: wish for user, wish in wishes.items() if wish.kinds}
+        return wishes
