@@ -501,4 +501,6 @@ async def test_responses_match_the_openapi_schema(tmp_path: Path) -> None:
 
 
 def _required_query(path: str) -> str:
-    return {"logs": "?task=t", "can": "?verb=submit", "user": "?name=u"}.get(path.rpartition("/")[2], "")
+    if "/logs" in path:
+        return "?task=t&text=a" if path.endswith("search") else "?task=t"
+    return {"can": "?verb=submit", "user": "?name=u"}.get(path.rpartition("/")[2], "")

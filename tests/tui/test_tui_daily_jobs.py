@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import anyio
 import pytest
 from support.servers.smtp import mail_server
 from support.tui.tui_driver import Driver
@@ -251,6 +252,26 @@ async def test_a_key_asks_for_notices_about_a_run(tmp_path: Path) -> None:
                 await driver.press("b", "y")
                 await driver.until("long.1: notices of start, problem, end go to")
             assert [run.handle for run in (await client.notify()).runs] == ["long.1"]
+
+
+async def test_notices_are_not_offered_without_a_sink(real: Client) -> None:
+    await real.submit(job("long", "exec sleep 600"))
+    async with opened(real, "workflows") as driver:
+        await driver.until("long.1")
+        await driver.press("b")
+        assert "Get a message" not in await driver.wait_idle()
+
+
+async def test_the_log_of_a_failed_item_opens_at_its_failed_rank_while_the_task_runs(real: Client) -> None:
+    script = 'echo "said $FFD_RANK"; [ "$FFD_RANK${{ item }}" = 10 ] || exec sleep 600; exit 1'
+    task = {"run": script, "gang": 2, "foreach": [0, 1], "allow_failure": True, "retry": 0}
+    await real.submit(json.dumps({"name": "trials", "tasks": {"t": task}}).encode())
+    with anyio.fail_after(60):
+        while not (await real.tasks("trials"))[0].counts.get("failed"):
+            await anyio.sleep(0.1)
+    async with opened(real, "logs trials/t[0]") as driver:
+        await driver.until("said 1")
+        assert "said 0" not in await driver.wait_idle()
 
 
 async def test_a_search_covers_the_whole_log_of_every_rank(real: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -63,12 +63,12 @@ function artifactsList(artifacts) {
   /** @type {Map<Artifact, string>} */
   const refusals = new Map();
   /** @param {Artifact} each */
-  const location = (each) => [h("code", { class: "value", title: each.uri }, each.uri), refusals.has(each) && h("div", { class: "detail" }, refusals.get(each))];
+  const location = (each) => [h("code", { class: "value", title: each.uri }, each.uri), refusals.has(each) && h("div", { class: "detail", style: "white-space: normal" }, refusals.get(each))];
   const draw = () => patch(list, table(artifacts, [
     ["Artifact", (each) => [h("b", {}, each.name), each.remark]],
     ["Task", (each) => each.task],
     ["Size", (each) => typeof each.size === "number" && format.size(each.size), "number"],
-    ["Location", location, "muted wrap"],
+    ["Location", location, "muted"],
     ["", (each) => READABLE_URI.test(each.uri) && !refusals.has(each) && downloadButton(() => open(each)), "number"],
   ], { name: "artifacts", none: "There are no artifacts." }));
   /** @param {Artifact} artifact */
