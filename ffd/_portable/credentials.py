@@ -70,7 +70,7 @@ class Login(NamedTuple):
 
     def _grant(self, grant: Mapping[str, str]) -> tuple[Login, dict[str, Any]]:
         """Send a grant, and return this login with any new refresh token, and the provider's response."""
-        login, response = self._post(self.token_endpoint, {**grant, "resource": self.resource})
+        login, response = self.post(self.token_endpoint, {**grant, "resource": self.resource})
         return login._replace(refresh_token=str(response.get("refresh_token") or self.refresh_token)), response
 
     def _with_token(self, response: Mapping[str, Any], sent_at_s: float) -> Login:
@@ -92,7 +92,7 @@ class Login(NamedTuple):
             expires_at_s=sent_at_s + lifetime_s,
         )
 
-    def _post(self, url: str, form: Mapping[str, str]) -> tuple[Login, dict[str, Any]]:
+    def post(self, url: str, form: Mapping[str, str]) -> tuple[Login, dict[str, Any]]:
         """Post `form` as the client. Return this login with the authentication method that worked, and the response.
 
         Discovery lists the provider's methods, but not the one that this client was registered with. If the provider

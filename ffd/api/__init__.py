@@ -12,6 +12,7 @@ A layer imports only from the layers below it, and modules in one row do not imp
     logs                         reads and follows task logs
     auth, connections            authentication, permissions and the audit log; listeners and rate limits
     engine, limits, log_cursor   the interface to the daemon, limits on requests, and positions in logs
+    web                          the pages of the web interface
 
 This package keeps no state of workflows. `submit` checks and rewrites a workflow before the core sees it, and the core
 makes all later decisions. The client is in `ffd.client`, and the code shared by both sides is in `ffd.protocol`.

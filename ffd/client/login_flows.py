@@ -106,7 +106,7 @@ class LoginFlow:
     def with_device_code(self, show: Callable[[str, str], None], sleep: Callable[[float], None] = time.sleep) -> Login:
         """Call `show` with a URL and the code to enter there, and poll until the user has answered."""
         endpoint = oauth.endpoint(self._document, "device_authorization_endpoint")
-        login, started = self._login._post(endpoint, self._request)
+        login, started = self._login.post(endpoint, self._request)
         url_fields = ("verification_uri_complete", "verification_url")  # optional, and Google's spelling
         url = oauth.endpoint(started, next((name for name in url_fields if started.get(name)), "verification_uri"))
         show(url, oauth.printable(started.get("user_code")))

@@ -9,25 +9,28 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from ffd.core.model import Cause
-from ffd.core.page_types.page import Page as Page
-from ffd.core.page_types.streak import StreakPage as StreakPage
-from ffd.core.page_types.usage import ClusterUsage as ClusterUsage
-from ffd.core.page_types.usage import IdleReplica as IdleReplica
-from ffd.core.page_types.usage import IdleReport as IdleReport
-from ffd.core.page_types.usage import MeasuredUsage as MeasuredUsage
-from ffd.core.page_types.usage import ReservationPage as ReservationPage
-from ffd.core.page_types.usage import RunUsage as RunUsage
-from ffd.core.page_types.usage import UsagePage as UsagePage
-from ffd.core.page_types.usage import UsageReport as UsageReport
-from ffd.core.page_types.usage import UsePage as UsePage
-from ffd.core.page_types.usage import UseValues as UseValues
+from ffd.core.page_types.page import Page
+from ffd.core.page_types.streak import StreakPage
+from ffd.core.page_types.usage import (
+    ClusterUsage,
+    IdleReplica,
+    IdleReport,
+    MeasuredUsage,
+    ReservationPage,
+    RunUsage,
+    UsagePage,
+    UsageReport,
+    UsePage,
+    UseValues,
+)
 
 __all__ = [
-    "ActivityPage", "AnswerPage", "ApprovalPage", "AttemptPage", "Check", "DaemonPage", "DoubtPage", "DrainPage",
-    "EventPage", "Explain", "FailureArtifactPage", "GangRolePage", "GpuPage", "GpuPhases", "HoldPage", "HolderPage",
-    "InputPage", "ItemPage", "NodeDetail", "NodePage", "NodeProblemPage", "PublicEvent", "QueuePage", "QuotaPage",
-    "RetryPage", "RetryTaskPage", "SharePage", "StopPage", "TaskPage", "TenantPage", "TimePage", "ValuePage",
-    "WaitPage", "WarningPage", "WhatIfPage", "WorkflowPage",
+    "ActivityPage", "AnswerPage", "ApprovalPage", "AttemptPage", "Check", "ClusterUsage", "DaemonPage", "DoubtPage",
+    "DrainPage", "EventPage", "Explain", "FailureArtifactPage", "GangRolePage", "GpuPage", "GpuPhases", "HoldPage",
+    "HolderPage", "IdleReplica", "IdleReport", "InputPage", "ItemPage", "MeasuredUsage", "NodeDetail", "NodePage",
+    "NodeProblemPage", "Page", "PublicEvent", "QueuePage", "QuotaPage", "ReservationPage", "RetryPage", "RetryTaskPage",
+    "RunUsage", "SharePage", "StopPage", "StreakPage", "TaskPage", "TenantPage", "TimePage", "UsagePage", "UsageReport",
+    "UsePage", "UseValues", "ValuePage", "WaitPage", "WarningPage", "WhatIfPage", "WorkflowPage",
 ]  # fmt: skip
 
 MIN_IDLE_MS = 300_000  # by default, an `IdleReport` lists the GPUs that have been idle for this long

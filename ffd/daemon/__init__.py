@@ -7,6 +7,7 @@ them, for example by launching tasks:
 
 A layer imports only from the layers below it, and modules in one row do not import each other:
 
+    backup                                             makes, verifies and restores backups
     bootstrap                                          builds the plugins and the API server from the settings
     app, offline                                       the daemon's tasks; tools that work without one, such as fsck
     jobs, notices                                      retention, archiving, log shipping, schedules; mail to users

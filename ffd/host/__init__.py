@@ -1,5 +1,9 @@
-"""Facts about this installation of ffd, and file operations on its machine, for the daemon and the CLI.
+"""This installation of ffd and its machine, for the daemon, its plugins and the CLI.
 
-The modules are mostly independent. Start with `installation` and `sdk_files` for this copy of ffd, or with
-`read_recorder` and `file_changes` for the files that tasks use.
+The modules are mostly independent:
+
+    the daemon's settings      `config`
+    this copy of ffd           `installation`, `sdk_files`, `web_links`
+    the files that tasks use   `submitted`, `read_recorder`, `file_changes`
+    disks and processes        `atomic_file`, `free_space`, `tree_size`, `open_files`, `variables`, `blas_threads`
 """

@@ -152,7 +152,7 @@ def logout(session: Session, daemon: str) -> None:
             finally:
                 file.path.unlink(missing_ok=True)
         if saved and saved.refresh_token and saved.revocation_endpoint:
-            saved._post(saved.revocation_endpoint, {"token": saved.refresh_token, "token_type_hint": "refresh_token"})
+            saved.post(saved.revocation_endpoint, {"token": saved.refresh_token, "token_type_hint": "refresh_token"})
     except FfdError as error:
         if file.path.exists():
             raise

@@ -125,7 +125,7 @@ class Telemetry(Group, frozen=True, kw_only=True):
     task_series_count: int = 200  # Prometheus series per tenant for the values that tasks report; 0 = none
 
 
-class _IdleGpus(Group, frozen=True, kw_only=True):
+class IdleGpus(Group, frozen=True, kw_only=True):
     """The `[idle_gpus]` table, which defines an idle GPU and can stop the tasks that hold only such GPUs."""
 
     utilization_percent: int = 1  # a GPU is idle while every reading of its utilization is below this
@@ -147,7 +147,7 @@ class Settings(Group, frozen=True, kw_only=True):
     local: LocalSettings = LocalSettings()
     telemetry: Telemetry = Telemetry()
     plugins: dict[str, Any] = {}
-    idle_gpus: _IdleGpus = _IdleGpus()
+    idle_gpus: IdleGpus = IdleGpus()
 
     def is_shared(self) -> bool:
         """Return whether other users can call the daemon, with static tokens or single sign-on."""
