@@ -304,3 +304,20 @@ def test_fractions_are_listed_and_every_button_is_in_view(daemon, browser, viewp
         assert cells(page, "holders")[0][1] == "0.25"
         page.get_by_role("link", name="Close").click()
         page.locator(".holds").wait_for(state="detached")
+
+
+@pytest.mark.full
+def test_a_restart_is_no_failure_and_a_deleted_run_has_no_actions(daemon, page):
+    run = start(daemon, "default", 1)
+    eventually(lambda: "running" in daemon.ffd("items", f"{run}/t"), what="the task to run")
+    daemon.ffd("restart", f"{run}/t")
+    page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/t?tab=attempts")
+    page.locator(".attempts .badge", has_text="restarted").wait_for()
+    assert " 1  restarted " in daemon.ffd("describe", f"{run}/t[0]")
+
+    daemon.ffd("cancel", run)
+    page.get_by_role("button", name="Retry", exact=True).wait_for()
+    chromium.screenshot(page, "restarted")
+    daemon.ffd("rm", run, "--yes")
+    page.get_by_text(f"Run {run} does not exist").wait_for()
+    assert page.locator("main :is(button, table)").count() == 0

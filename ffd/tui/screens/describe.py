@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 LINKS_INTERVAL_S = 30.0  # between searches of the logs
 ATTEMPTS = (
     Column("ATTEMPT", lambda page, now: str(page.attempt), 7, 7, is_right=True),
-    Column("STATE", lambda page, now: page.state, 12, 12, is_state=True),
+    Column("STATE", lambda page, now: formatting.attempt_state(page), 12, 12, is_state=True),
     Column("STARTED", lambda page, now: terminal.clock(page.started_at_ms) if page.started_at_ms else "", 8, 8),
     Column("TOOK", lambda page, now: formatting.took(page.started_at_ms, page.ended_at_ms, now), 7, 7, is_right=True),
     Column("NODES AND CAUSE", lambda page, now: _nodes_and_cause(page), 20),

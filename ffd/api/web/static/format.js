@@ -33,6 +33,12 @@ export function stateLabel(state) {
   return state === "ready" ? "queued" : state;
 }
 
+/** Return the state to show for an attempt. One that ffd stopped on purpose has not failed. @param {Api.AttemptPage} attempt */
+export function attemptState({ state, cause }) {
+  if (state !== "failed" || cause?.kind !== "preempted") return state;
+  return ["restart", "nan"].includes(cause.reason ?? "") ? "restarted" : "preempted";
+}
+
 /** Return the state to show for a run, which is `waiting` while none of its tasks holds resources. @param {Api.WorkflowPage} run */
 export function runState({ state, verdict = "", counts }) {
   if (state !== "running") return state;

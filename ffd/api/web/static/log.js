@@ -173,7 +173,7 @@ function logMenus(subject, attempt, rank) {
     return [each, `${each}${role ? ` (${role.name})` : ""}${mark}`];
   });
   /** @type {[number, string][]} */
-  const numbers = attempts.map((each) => [each.attempt, `${each.attempt}, ${format.stateLabel(each.state)}`]);
+  const numbers = attempts.map((each) => [each.attempt, `${each.attempt}, ${format.attemptState(each)}`]);
   return [
     menu("Attempt", "attempt", [["", "latest"], ...numbers], attempt ?? "", { offset: "", before: "" }),
     menu("Rank", "rank", param("search") && ranks.length > 1 ? [["all", "all"], ...ranks] : ranks, rank, { offset: "", before: "" }),

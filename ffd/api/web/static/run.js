@@ -76,9 +76,14 @@ export function runView(signal, ref, taskName) {
   const { errors, refresh } = poll(signal, async () => {
     /** @type {Api.WorkflowPage | undefined} */
     const run = await get(url`workflows/${data?.run.id ?? ref}`, { project: param("project") }, signal).catch((error) => {
-      if (data || !(error instanceof ApiError && error.status === 404)) throw error;
+      if (!(error instanceof ApiError && error.status === 404)) throw error;
     });
+    if (!run && data) {
+      last = undefined; // The run was deleted, so nothing of it may stay on the page.
+      reopen();
+    }
     if (!run) {
+      signal.throwIfAborted();
       patch(head, card("", empty(`Run ${ref} does not exist, or you have no access to it. `, link("#/runs", "Show all runs"))));
       ready("No such run");
       return ENDED_REFRESH_MS;
@@ -233,7 +238,7 @@ function overview(data) {
     ["Priority", String(run.priority ?? 500)],
     ["Submitted", format.timestamp(run.accepted_at_ms)],
     ["Ended", format.timestamp(run.ended_at_ms)],
-    ["GPU-hours", run.gpu_hours ? format.number(run.gpu_hours) : ""],
+    ["GPU-hours", run.gpu_hours ? format.hours(run.gpu_hours) : ""],
     ["Items", format.countsText(run.counts)],
     ["Round", run.round && format.round(run)],
     [run.code ? "Commit" : "Commit at submission", run.code_commit?.replace("-dirty", " with uncommitted changes")],

@@ -184,7 +184,7 @@ function attempts({ run, task, item }) {
   const rows = all.map((each) => ({
     label: `Attempt ${each.attempt}`,
     href: logHref(each),
-    state: each.state,
+    state: format.attemptState(each),
     openedAtMs: each.admitted_at_ms,
     startedAtMs: each.started_at_ms,
     endedAtMs: each.ended_at_ms,
@@ -192,7 +192,7 @@ function attempts({ run, task, item }) {
   return [
     card("", table(all, [
       ["Attempt", (each) => link(logHref(each), `Log of attempt ${each.attempt}`)],
-      ["State", (each) => badge(each.state)],
+      ["State", (each) => badge(format.attemptState(each))],
       ["Started", (each) => format.timestamp(each.started_at_ms), "wide"],
       ["Took", format.took, "number"],
       ["Nodes", (each) => format.some(each.nodes, 2), "wide"],

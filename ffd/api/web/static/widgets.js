@@ -14,7 +14,7 @@ import { go } from "./router.js";
 const STATES = {
   succeeded: "✓ good", failed: "✕ bad", failing: "◑ bad", lost: "✕ bad", quarantined: "✕ bad",
   running: "● busy", launching: "◐ busy", admitted: "◐ busy", stopping: "◑ warn", cancelling: "◑ warn",
-  unapproved: "‖ warn", suspended: "‖ warn", backoff: "↻ warn", preempted: "↻ warn",
+  unapproved: "‖ warn", suspended: "‖ warn", backoff: "↻ warn", preempted: "↻ warn", restarted: "↻ warn",
   degraded: "◐ warn", resting: "‖ warn", "partly resting": "◐ warn",
   cordoned: "‖ warn", draining: "◑ warn", probation: "◐ warn", cancelled: "⊘ idle", skipped: "⊘ idle",
 };
