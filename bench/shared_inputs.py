@@ -32,7 +32,7 @@ stat -Lc '%i %b' "$DATA"; touch "$FFD_RUN_DIR/$$.ready"
 until [ "$(ls "$FFD_RUN_DIR"/*.ready | wc -l)" = {TOGETHER_COUNT} ]; do sleep 0.1; done
 """
 CALL = "import time, ffd; ffd.params(); print(time.process_time())"
-WITH_GRPC = "from ffd.sdk import link; choose = link.kind_of_wire; link.kind_of_wire = lambda address: choose(); "
+WITH_GRPC = "from ffd.sdk.task_api import link; link.kind_of_wire = lambda _, choose=link.kind_of_wire: choose(); "
 
 
 def write_model(path: Path, size_mib: int) -> Path:

@@ -116,7 +116,7 @@ def test_ctrl_c_stops_early_and_prints_partial_results(tmp_path: Path) -> None:
 # This script sends itself SIGINT after the first 1,000 simulation steps.
 INTERRUPTED = f"""
 import os, sys
-from ffd.cli import simulate
+from ffd.cli.capacity import simulate
 from ffd.cli.main import main
 from ffd.simulate.engine import World
 run = World.run

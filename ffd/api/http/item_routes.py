@@ -46,7 +46,7 @@ async def list_items(call: Call) -> ItemList:
 
 
 def _failed_ranks(page: ItemPage) -> dict[int, int]:
-    return {each.attempt: each.cause._log_rank for each in page.attempts if each.cause and each.cause.rank >= 0}
+    return {each.attempt: each.cause.log_rank for each in page.attempts if each.cause and each.cause.rank >= 0}
 
 
 class _Logs:
