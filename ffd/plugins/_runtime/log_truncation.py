@@ -182,8 +182,9 @@ class LogTruncator:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _monitor(self) -> None:
+        """Check the logs until none is left after a pause, so that a series of short tasks shares one monitor."""
         interval_s = MIN_CHECK_INTERVAL_S
-        while self._logs:
+        while True:
             await asyncio.sleep(interval_s)
             if not self._logs:
                 return

@@ -5,7 +5,7 @@ processes, including detached ones. After a stop or an unobserved exit, `orphan_
 `stuck_replicas` limits this wait.
 
 A replica's *record* is the file in which the supervisor saves its exit status. The file stays locked while the
-replica's processes have it open. A `key` is (attempt, rank), and a `prefix` is the path prefix of a replica's files.
+replica's processes have it open. A `key` is (attempt, rank).
 """
 
 from __future__ import annotations
@@ -136,11 +136,11 @@ class Exits:
         """Clean up after a replica that has no processes left, and report its exit."""
         # `kill_at_s` is the end of the grace period, or 0 if the replica was not being stopped.
         is_past_grace = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
-        exited = self._exit_report(replica.key, prefix=replica.own, record=record, is_past_grace=is_past_grace)
+        exited = self._exit_report(replica, record, is_past_grace)
         self._clean_up(replica)
         self.report(exited)
 
-    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_past_grace: bool = False) -> ReplicaExited:
+    def _exit_report(self, replica: Replica, record: RecordContents, is_past_grace: bool = False) -> ReplicaExited:
         """Build a replica's exit report from its record, output file and log.
 
         A SIGKILL is attributed to lack of memory if the kernel has counted a new out-of-memory kill and no other cause
@@ -157,11 +157,15 @@ class Exits:
         if record.has_ended and record.changed_by_ms:
             ended_at_ms = min(record.changed_by_ms, ended_at_ms)
 
+        prefix = replica.own
         exited = exit_report.exit_report(
-            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, ended_at_ms
+            replica.key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, ended_at_ms
         )
-        exited = exit_report.collect_reads(exited, prefix)
-        exited = exit_report.collect_journal(exited, prefix)
+        launch = replica.prepared_launch
+        if launch is None or launch.recording:
+            exited = exit_report.collect_reads(exited, prefix)
+        if launch is None or launch.submitted:
+            exited = exit_report.collect_journal(exited, prefix)
         if record.lost_log_bytes:
             exited = with_lost_output(exited, f"{prefix}.log", record.lost_log_bytes)
         # Tell the core that this runtime hides secrets, so that the log excerpt is safe to store.
@@ -187,15 +191,15 @@ class Exits:
         """Report the end of a replica that still has a process. Its record is not archived until that has exited."""
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and (snapshot.facts.has_ended or replica.is_over):
-            exited = self._exit_report(replica.key, replica.own, snapshot.facts, is_past_grace=True)
+            exited = self._exit_report(replica, snapshot.facts, is_past_grace=True)
         else:
             exited = ReplicaExited(*replica.key, message=EXIT_MESSAGE, at_ms=now_ms())
         replica.is_stuck = True
         self._report(msgspec.structs.replace(exited, is_stuck=True))
 
-    def report_unstarted(self, key: Key, prefix: str) -> None:
+    def report_unstarted(self, replica: Replica) -> None:
         """Report the exit of a replica that was stopped before it started."""
-        self.report(self._exit_report(key, prefix, RecordContents(is_barred=True)))
+        self.report(self._exit_report(replica, RecordContents(is_barred=True)))
 
     def is_reported(self, key: Key) -> bool:
         attempt, rank = key

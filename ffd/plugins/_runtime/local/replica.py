@@ -33,6 +33,8 @@ class Replica(msgspec.Struct, eq=False):
         kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
         has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
         launch: The launch request. After a daemon restart, it is None until the daemon sends the request again.
+        prepared_launch: The request from which this daemon prepared the replica, or None if an earlier daemon did. It
+            tells which of the optional files can exist.
         seen_ended_at_s: The event loop time at which `stuck_replicas` first saw that the main process had exited.
         is_stuck: Whether its end has been reported although a process of it is left.
     """
@@ -48,6 +50,7 @@ class Replica(msgspec.Struct, eq=False):
     retry_timer: asyncio.TimerHandle | None = None
     has_run_commands: bool = False
     launch: Launch | None = None
+    prepared_launch: Launch | None = None
     seen_ended_at_s: float = math.inf
     is_stuck: bool = False
 
