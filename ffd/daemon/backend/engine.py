@@ -463,7 +463,7 @@ class DaemonEngine(TaskCalls, TenantReads):
         question = (workflow, task, item, now_ms, projects, what_if, may_cancel, brief)
         page = await deferred.explanations.explain_in_steps(
             term,
-            partial(self._read_task, workflow, task, may_be_none=item < 0),
+            partial(term.reads.read_task, workflow, task, may_be_none=item < 0),
             lambda search, state: deferred.why.explain(state, *question, search),
             self._deps.clock.wall_ms,
         )
