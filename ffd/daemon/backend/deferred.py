@@ -11,8 +11,11 @@ __all__ = [
     "cluster",
     "explanations",
     "gpu_map",
+    "node_failures",
     "pending",
     "quota_preview",
+    "repeats",
+    "retry_preview",
     "run_diff",
     "service_phases",
     "staging",
@@ -26,8 +29,11 @@ MODULES = {
     "cluster": "ffd.views.cluster",
     "explanations": "ffd.daemon.backend.explanations",
     "gpu_map": "ffd.views.gpu_map",
+    "node_failures": "ffd.daemon.backend.node_failures",
     "pending": "ffd.views.pending",
     "quota_preview": "ffd.views.quota_preview",
+    "repeats": "ffd.daemon.backend.repeats",
+    "retry_preview": "ffd.daemon.backend.retry_preview",
     "run_diff": "ffd.daemon.backend.diff.run_diff",
     "service_phases": "ffd.daemon.backend.service_phases",
     "staging": "ffd.daemon.backend.staging",
@@ -39,7 +45,7 @@ MODULES = {
 if TYPE_CHECKING:
     from ffd.compiler.source import used_documents
     from ffd.core.handlers import submit
-    from ffd.daemon.backend import explanations, service_phases, staging
+    from ffd.daemon.backend import explanations, node_failures, repeats, retry_preview, service_phases, staging
     from ffd.daemon.backend.diff import run_diff
     from ffd.views import cluster, gpu_map, pending, quota_preview, why
     from ffd.views.explain import answers

@@ -65,10 +65,7 @@ from ffd.daemon.backend.gpu_gauges import GpuGauges
 from ffd.daemon.backend.idle_report import idle_report
 from ffd.daemon.backend.listing import list_pages, list_unfinished
 from ffd.daemon.backend.live_use import with_use
-from ffd.daemon.backend.node_failures import count_awaited_nodes, count_node_failures
 from ffd.daemon.backend.removal import RemovalReport
-from ffd.daemon.backend.repeats import compare_repeat
-from ffd.daemon.backend.retry_preview import preview_with_warnings
 from ffd.daemon.backend.snapshot_changes import SnapshotChanges
 from ffd.daemon.backend.snapshots import read_snapshot
 from ffd.daemon.backend.stale_artifacts import lost_artifacts
@@ -394,7 +391,9 @@ class DaemonEngine(TaskCalls, TenantReads):
         self, original: StoredRun, command: Submit, terminal: Mapping[str, str]
     ) -> RepeatFindings | None:
         now_ms = self._deps.clock.wall_ms()
-        return await compare_repeat(self.require_leader(), self.workflows, original, command, terminal, now_ms)
+        return await deferred.repeats.compare_repeat(
+            self.require_leader(), self.workflows, original, command, terminal, now_ms
+        )
 
     async def preview_retry(
         self,
@@ -432,7 +431,9 @@ class DaemonEngine(TaskCalls, TenantReads):
             failure_ms=self.require_leader().cleanup.periods.failure_ms,
         )
         term = self.require_leader()
-        page = await preview_with_warnings(self._deps, term, command, row, updated_spec or spec, submitter_env)
+        page = await deferred.retry_preview.preview_with_warnings(
+            self._deps, term, command, row, updated_spec or spec, submitter_env
+        )
         return await restarts.with_old_checkpoints(self._deps, term, self.runs_dir, workflow, page)
 
     async def shell_source(self, workflow: int, task: str, item: int) -> ShellSource:
@@ -525,10 +526,10 @@ class DaemonEngine(TaskCalls, TenantReads):
         return await self.require_leader().usage(since_at_ms, until_at_ms)
 
     async def awaited_nodes(self, since_at_ms: int) -> list[AwaitedNode]:
-        return await count_awaited_nodes(self.require_leader(), self._deps.store, since_at_ms)
+        return await deferred.node_failures.count_awaited_nodes(self.require_leader(), self._deps.store, since_at_ms)
 
     async def node_failures(self, since_at_ms: int) -> list[NodeFailures]:
-        return await count_node_failures(self.require_leader(), self._deps.store, since_at_ms)
+        return await deferred.node_failures.count_node_failures(self.require_leader(), self._deps.store, since_at_ms)
 
     async def idle_gpus(self, min_idle_ms: int, is_selected: Callable[[str], bool]) -> IdleReport:
         term = self.require_leader()
