@@ -906,6 +906,7 @@ class PublicEvent(Page, frozen=True, kw_only=True):
 
 
 RUNTIME_DEGRADED = "runtime: "  # starts `DaemonPage.degraded` if the daemon still accepts commands
+SAVED_STATE = "saved"  # the `DaemonPage.lifetime` of a viewer's read-only server, while no daemon is running
 
 
 class DaemonPage(Page, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from textual.binding import Binding
 from textual.filter import LineFilter
 from textual.widgets import Input
 
-from ffd.core.pages import WorkflowPage
+from ffd.core.pages import SAVED_STATE, WorkflowPage
 from ffd.display import refs, terminal
 from ffd.errors import FfdError
 from ffd.tui import state_styles
@@ -138,8 +138,10 @@ class Dashboard(App[None], inherit_bindings=False):
     def may(self, verb: str) -> bool:
         """Return whether an action that requires the permission `verb` is currently allowed.
 
-        No action is allowed while the dashboard is read-only or disconnected.
+        No action is allowed while the dashboard is read-only or disconnected, or shows the saved state.
         """
+        if self.feed.status is not None and self.feed.status.lifetime == SAVED_STATE:
+            return False
         caller = self.feed.caller
         return not self.is_readonly and self.feed.is_live and caller is not None and verb in caller.verbs
 

@@ -82,9 +82,13 @@ def own_settings(
 
 
 @asynccontextmanager
-async def serve_saved_state(config: Config) -> AsyncIterator[Config]:
-    """Run a read-only API server on a private socket, and yield a copy of `config` that points at it."""
+async def serve_saved_state(config: Config, *, is_for_viewer: bool = False) -> AsyncIterator[Config]:
+    """Run a read-only API server on a private socket, and yield a copy of `config` that points at it.
+
+    A viewer starts no daemon for an action, so its server says in its status that none is possible.
+    """
     from ffd.cli.saved_files import SavedFiles
+    from ffd.core.pages import SAVED_STATE
     from ffd.daemon.bootstrap import reading
     from ffd.plugins.support.runtime_history import read_periods
 
@@ -92,6 +96,8 @@ async def serve_saved_state(config: Config) -> AsyncIterator[Config]:
         address = f"unix:{directory}/ffd.sock"
         async with reading(settings_of(config, address)) as engine:
             engine.offline_files = SavedFiles(engine.runs_dir, await read_periods(engine.stored_record))
+            if is_for_viewer:
+                engine.lifetime = SAVED_STATE
             yield config._replace(address=Value(address))
 
 

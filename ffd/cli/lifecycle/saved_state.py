@@ -44,7 +44,7 @@ async def _keep_link_current(config: Config, link: str, task_status: TaskStatus[
             target = config
             version = saved_version(config)
             if version is not None:
-                target = await stack.enter_async_context(embedded.serve_saved_state(config))
+                target = await stack.enter_async_context(embedded.serve_saved_state(config, is_for_viewer=True))
             os.symlink(target.address.text.removeprefix("unix:"), f"{link}.new")
             os.replace(f"{link}.new", link)
             task_status.started()

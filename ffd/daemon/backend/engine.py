@@ -114,7 +114,7 @@ class DaemonEngine(TaskCalls, TenantReads):
     def __init__(self, deps: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = deps.logs
         self.blobs = deps.blobs
-        self.lifetime = deps.lifetime
+        self.lifetime: str = deps.lifetime
         self.secret_keys = deps.secret_keys
         self.sweep_requests = SweepRequests()
         # Each callback, such as the export's, returns a time. Retention deletes no workflow that expires after it.

@@ -33,7 +33,7 @@ export class Permissions {
     const names = ["", ...unapproved(tasks).map((task) => task.name)].filter((name) => !this.#verdicts.has(name));
     await Promise.all(names.map(async (name) => {
       const params = name ? { verb: "approve", target: `${run.id}/${name}` } : { verb: "cancel", target: run.id };
-      this.#verdicts.set(name, await get("can", params, this.signal));
+      this.#verdicts.set(name, await get("can", { ...params, now: true }, this.signal));
     }));
     this.repeatDenial = await denialOf(this.signal, "submit", run.project);
     if (!format.hasEnded(run.state)) this.noticeDenial ??= (await readNotices(run, this.signal)).obstacle;

@@ -19,7 +19,7 @@ export async function denialOf(signal, verb, project = "") {
   const question = `${verb} ${project}`;
   if (!known.has(question)) {
     /** @type {Api.Verdict} */
-    const verdict = await get("can", { verb, project }, signal);
+    const verdict = await get("can", { verb, project, now: true }, signal);
     known.set(question, verdict.allowed ? "" : verdict.reason);
   }
   return /** @type {string} */ (known.get(question));
