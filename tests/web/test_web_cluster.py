@@ -29,12 +29,13 @@ NODES = "4x8:H100"
 PHONE = {"width": 390, "height": 800}
 LAPTOP = {"width": 1280, "height": 800}
 READER = {"Authorization": "Bearer vision"}
+FAILED_HOURS = 2.25  # The run that takes this long fails.
 # The project, user and request of each past run, how many hours ago it began, and how many it took.
 PAST_RUNS = [
     ("llm", "ann", gpus(8), 216, 200.3),
     ("speech", "bob", gpus(4), 170, 3.5),  # It ends before the midnight of six days ago, but within seven days.
     ("vision", "ann", gpus(1, gpu_millis=125), 100, 90),
-    ("vision", "cy", gpus(2), 25, 2.25),
+    ("vision", "cy", gpus(2), 25, FAILED_HOURS),
 ]
 
 
@@ -45,7 +46,7 @@ async def with_nine_days(parts):
     state = State(Settings().limits, Policy())
     world = World(
         state,
-        lambda launch, hours: Behaviour(duration_ms=round(hours * HOUR_MS)),
+        lambda launch, hours: Behaviour(duration_ms=round(hours * HOUR_MS), exit_code=int(hours == FAILED_HOURS)),
         now_ms=now_ms - 217 * HOUR_MS,
         keep=lambda *entry: decisions.append(entry),
     )
@@ -148,7 +149,8 @@ def test_usage_has_the_figures_of_the_command(old_daemon, page, period, since, b
     rows = sorted(after["rows"], key=lambda row: -row["gpu_hours"])
     measures = ("gpu_hours", "failed_gpu_hours", "preempted_gpu_hours")
     assert shown == [[row[by], *(f"{row.get(name, 0):,.2f}" for name in measures), "not measured"] for row in rows]
-    assert (by, len(rows)) != ("project", 2)
+    assert any(row.get("failed_gpu_hours") for row in rows)
+    assert by != "project" or "speech" in [row[0] for row in shown]
     titles = page.locator(".card:has(.usage) .stacks i").evaluate_all("parts => parts.map(part => part.title)")
     drawn = [float(title.split()[-2].replace(",", "")) for title in titles]
     assert sum(drawn) == pytest.approx(sum(row["gpu_hours"] for row in rows), abs=0.005 * len(drawn))
