@@ -17,6 +17,7 @@ from ffd.host.config.limits import PAGE_COUNT, Limits
 ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
 MAX_AWAITED_RUNS = 100
 MAX_PATH_CHARS = 4_096  # No system opens a longer path.
+POD_SCRIPT_BYTES = 128 << 10  # A pod gets its script as an argument, and Linux allows no longer one.
 MAX_HEADER_BYTES = MAX_TOKEN_CHARS + 64  # the longest token, with the name of its header and its scheme
 
 

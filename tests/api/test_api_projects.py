@@ -111,3 +111,18 @@ async def test_volumes_and_secrets_of_another_project_are_rejected(tmp_path: Pat
             assert raised.value.code == "forbidden"
         with pytest.raises(Refusal, match="project mine may not use the secret yours"):
             await client.submit(document(secret="yours.key"), project="mine")
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("in_pods", [False, True])
+async def test_what_can_never_start_is_refused_at_submission(tmp_path: Path, in_pods: bool) -> None:
+    source = json.dumps({"tasks": {"a": {"run": "true # " + "é" * 70_000}}}).encode()
+    capabilities = Capabilities(claims=() if in_pods else None)
+    async with served(tmp_path, capabilities=capabilities) as daemon, daemon.client() as client:
+        if in_pods:
+            with pytest.raises(Refusal, match="task a: a pod's script must be under 128 KiB"):
+                await client.submit(source)
+        else:
+            await client.submit(source)
+        with pytest.raises(Refusal, match="base_dir is longer than 4,096 characters"):
+            await client.submit(b"tasks: {a: {run: a}}", base_dir="/a" * 2049)

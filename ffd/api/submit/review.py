@@ -25,7 +25,7 @@ from ffd.api.access import Access
 from ffd.api.auth import inherited_env
 from ffd.api.auth.roles import subject_warnings
 from ffd.api.auth.user_names import case_warnings
-from ffd.api.limits import MAX_PATH_CHARS, check_labels
+from ffd.api.limits import MAX_PATH_CHARS, POD_SCRIPT_BYTES, check_labels
 from ffd.api.submit import unkeyed_files as unkeyed
 from ffd.api.submit.capability_warnings import RESOLVED_BY_CODE
 from ffd.api.submit.code_snapshots import SnapshotReader, missing_snapshot_error
@@ -206,7 +206,12 @@ class Review(msgspec.Struct):
         self.warnings += tuple(doubt_text(doubt.task, (), doubt.text) for doubt in self.doubts)
 
     def _check_sizes(self) -> None:
-        """Check the directory and the workflow file's labels. The request has the same limits for its own labels."""
+        """Check the limits that depend on the daemon or the request, and that the compiler therefore cannot check."""
+        if self.capabilities.claims is not None:  # The tasks run in pods.
+            for task in all_role_tasks(self.spec.tasks + self.spec.finally_tasks):
+                if len(task.script.encode()) >= POD_SCRIPT_BYTES:
+                    message = f"a pod's script must be under {POD_SCRIPT_BYTES >> 10} KiB"
+                    self.refuse_mistake(DocumentRefusal((task_mistake(task, message, "move it to a file in `code`"),)))
         if len(self.submission.base_dir) > MAX_PATH_CHARS:
             self.refuse_mistake(Refusal(f"base_dir is longer than {MAX_PATH_CHARS:,} characters", field="base_dir"))
         try:
