@@ -60,6 +60,7 @@ def test_the_exit_of_another_task_does_not_kill_a_job_before_it_is_found(tmp_pat
     assert [path.read_text().count("stopped 1 process") for path in tmp_path.glob("*.output")] == [1, 1]
 
 
-def test_a_fork_server_is_a_helper_although_its_script_has_paths(tmp_path):
+@pytest.mark.parametrize("options", [[], ["-B"], ["-s", "-X", "utf8", "-Wignore"]])
+def test_a_fork_server_is_a_helper_although_its_script_has_paths(tmp_path, options):
     script = "from multiprocessing.forkserver import main; input(); main(3, 4, [], sys_path=['/usr/lib/python3'])"
-    assert count_doubts(tmp_path, [sys.executable, "-c", script], 1) == 0
+    assert count_doubts(tmp_path, [sys.executable, *options, "-c", script], 1) == 0

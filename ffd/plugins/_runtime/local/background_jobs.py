@@ -43,6 +43,8 @@ HELPER = re.compile(
     re.VERBOSE,
 )
 _SCRIPT_ARGUMENTS = re.compile(r"(?<=\.py|\.sh) .*")  # `train.py --wandb` is no helper.
+# multiprocessing passes the interpreter's options on to its helpers, as in `python -B -X utf8 -c CODE`.
+_PYTHON_OPTIONS = re.compile(r"^([^\0]*python[\d.]*\0)(?:-[XW]\0[^\0]*\0|-[^cm\0][^\0]*\0)++(?=-c\0)")
 _PENDING_SIGNALS = re.compile(rb"^(?:Sig|Shd)Pnd:\s*(\w+)", re.MULTILINE)  # bit masks in /proc/PID/status
 _ENDING_SIGNALS = sum(1 << (number - 1) for number in (signal.SIGINT, signal.SIGKILL, signal.SIGTERM))
 
@@ -95,7 +97,8 @@ def _read_program(pid: int, until_s: float) -> tuple[str, list[str]]:
     """
     while not (process := process_tree.ProcessStat(pid)).flags & EXITING_FLAG:
         with open(f"/proc/{pid}/cmdline", "rb") as file:
-            words = file.read().decode(errors="replace").split("\0")[:3]
+            command = file.read().decode(errors="replace")
+        words = _PYTHON_OPTIONS.sub(r"\1", command).split("\0")[:3]
         variables = process_tree.environment_of(pid)
         is_loaded = process.addresses[0] != b"0" or (any(words) and any(variables))  # gVisor shows no addresses.
         is_whole = is_loaded and process_tree.ProcessStat(pid).addresses == process.addresses
