@@ -185,7 +185,6 @@ async def running(
     exit in the middle of their workflows.
     """
     from ffd.daemon.app import Daemon  # see slow_imports
-    from ffd.daemon.jobs.schedule_runner import ScheduleRunner
 
     slow_imports.load_daemon_modules()
     capabilities = _capabilities(settings)  # reject an unknown runtime at startup instead of at the first election
@@ -206,6 +205,8 @@ async def running(
                 notices.attach(deps, daemon.engine, auth)
             daemon.has_clients = api.has_clients
             if runs_schedules:
+                from ffd.daemon.jobs.schedule_runner import ScheduleRunner  # see slow_imports
+
                 daemon.jobs.append(("schedules", ScheduleRunner(deps, daemon.engine, api.schedules).run))
             return api
 

@@ -4,7 +4,7 @@
 * `PACKAGES` serve a daemon's first log message or first call from a task. A short `ffd run` does not load them.
 * `EXPLANATION_MODULES` serve `ffd why`, `ffd describe` and the views of the queue. A short `ffd run` loads them only
   if its run waits or fails.
-* `RARE_MODULES` serve requests that most runs never make. A short `ffd run` does not load them either.
+* `RARE_MODULES` serve requests that a plain task never causes. A short `ffd run` does not load them either.
 
 A daemon loads all in advance. Later, an import would block the event loop, and could fail for lack of file descriptors
 or because pip is replacing the package. When you defer an import, add its module here.
@@ -18,15 +18,10 @@ from contextlib import contextmanager
 from importlib import import_module
 
 DAEMON_MODULES = (
-    "ffd.api.operations.schedules",
-    "ffd.api.operations.users",
     "ffd.api.submit.submission",
     "ffd.daemon.app",
-    "ffd.daemon.backend.service_phases",
-    "ffd.daemon.backend.staging",
     "ffd.daemon.checks.run_checks",
     "ffd.daemon.execution.executor",
-    "ffd.daemon.jobs.schedule_runner",
     "ffd.daemon.queries.archive_reindex",
     "ffd.daemon.queries.gpu_sampler",
     "ffd.daemon.queries.history_migration",
@@ -34,7 +29,6 @@ DAEMON_MODULES = (
     "ffd.daemon.write_path.controller",
     "ffd.compiler.source.used_documents",
     "ffd.compiler.compile",
-    "ffd.compiler.schema",
     "ffd.core.handlers.attention",
     "ffd.core.handlers.control",
     "ffd.core.handlers.submit",
@@ -57,12 +51,20 @@ EXPLANATION_MODULES = (
 PACKAGES = ("jwt", "structlog")
 RARE_MODULES = (
     "ffd.api.operations.schedule_upgrade",
+    "ffd.api.operations.schedules",
+    "ffd.api.operations.stacks",
+    "ffd.api.operations.users",
     "ffd.api.submit.run_inputs",
+    "ffd.compiler.schema",
+    "ffd.daemon.backend.continued_tasks",
     "ffd.daemon.backend.diff.run_diff",
     "ffd.daemon.backend.node_failures",
     "ffd.daemon.backend.repeats",
     "ffd.daemon.backend.retry_preview",
+    "ffd.daemon.backend.service_phases",
+    "ffd.daemon.backend.staging",
     "ffd.daemon.backend.tags",
+    "ffd.daemon.jobs.schedule_runner",
     "ffd.sdk.blob_store.manifest",
     "ffd.views.quota_preview",
     "ffd.views.run_artifacts",

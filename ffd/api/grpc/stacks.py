@@ -6,7 +6,6 @@ import msgspec
 
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
-from ffd.api.operations.stacks import stacks
 from ffd.api.server_context import ServerContext
 from ffd.proto.ffd.v1 import stacks_grpc
 from ffd.proto.ffd.v1 import stacks_pb2 as pb
@@ -18,6 +17,8 @@ class Stacks(stacks_grpc.StacksBase):
 
     @unary("stack")
     async def Get(self, access: Access, request: pb.StacksRequest) -> pb.StackReport:
+        from ffd.api.operations.stacks import stacks  # see ffd.daemon.slow_imports
+
         item = request.item if request.HasField("item") else -1
         replica = request.replica if request.HasField("replica") else -1
         report = await stacks(

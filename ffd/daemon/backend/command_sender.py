@@ -38,9 +38,8 @@ from ffd.core.model import Rows, Workflow
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
-from ffd.daemon.backend import restarts
+from ffd.daemon.backend import deferred, restarts
 from ffd.daemon.backend.awaited_runs import AwaitedRuns
-from ffd.daemon.backend.continued_tasks import check_checkpoints_kept
 from ffd.daemon.backend.file_removal import ItemFiles
 from ffd.daemon.backend.reused_keys import DELETED_WARNING, conflict_error, duplicate_job
 from ffd.daemon.dependencies import Dependencies
@@ -182,7 +181,7 @@ class CommandSender:
                 if row is not None and not command.submitter_env:
                     term.submitter_envs.require_same_variables(row, "retry", command.by)
                 await check_retry(self._deps.store, command.workflow)
-                await check_checkpoints_kept(self._deps, term, command)
+                await deferred.continued_tasks.check_checkpoints_kept(self._deps, term, command)
                 command = msgspec.structs.replace(command, rows=rows)
             else:
                 command = msgspec.structs.replace(command, submitter_env={})

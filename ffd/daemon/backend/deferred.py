@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 __all__ = [
     "answers",
     "cluster",
+    "continued_tasks",
     "explanations",
     "gpu_map",
     "node_failures",
@@ -27,6 +28,7 @@ __all__ = [
 MODULES = {
     "answers": "ffd.views.explain.answers",
     "cluster": "ffd.views.cluster",
+    "continued_tasks": "ffd.daemon.backend.continued_tasks",
     "explanations": "ffd.daemon.backend.explanations",
     "gpu_map": "ffd.views.gpu_map",
     "node_failures": "ffd.daemon.backend.node_failures",
@@ -45,7 +47,15 @@ MODULES = {
 if TYPE_CHECKING:
     from ffd.compiler.source import used_documents
     from ffd.core.handlers import submit
-    from ffd.daemon.backend import explanations, node_failures, repeats, retry_preview, service_phases, staging
+    from ffd.daemon.backend import (
+        continued_tasks,
+        explanations,
+        node_failures,
+        repeats,
+        retry_preview,
+        service_phases,
+        staging,
+    )
     from ffd.daemon.backend.diff import run_diff
     from ffd.views import cluster, gpu_map, pending, quota_preview, why
     from ffd.views.explain import answers

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
 from hashlib import sha256
 
-from ffd.compiler import cache_file_paths
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec
 from ffd.daemon.checks.reader import FileReader
@@ -34,6 +33,8 @@ def digests_of(folder: str, paths: Iterable[str], limits: Limits) -> dict[str, s
 
 async def current_digests(reader: FileReader, row: Workflow, updated: Spec | None, limits: Limits) -> dict[str, str]:
     """Hash a run's `cache.files` again. An unreadable file gets an empty digest, so its tasks run again."""
+    from ffd.compiler import cache_file_paths  # see slow_imports
+
     if row.code or not row.base_dir:
         return row.file_digests if row.code else {}  # A snapshot cannot change.
     digests: dict[str, str] = {}
