@@ -24,7 +24,7 @@ from ffd.compiler.subworkflows.library import Library, Place
 from ffd.compiler.summary import Summary, summary
 from ffd.core.spec_rules.limits import DocumentLimits
 from ffd.core.spec_rules.param_values import resolve_params
-from ffd.core.spec_rules.quoting import clean
+from ffd.core.text import clean
 
 if TYPE_CHECKING:
     from ffd.compiler.compile import check_task_count, compile_document, compile_raw

@@ -18,7 +18,7 @@ from ffd.compiler.raw import RawArtifact
 from ffd.compiler.staging import read_uri
 from ffd.core.packed_env import artifact_destination, entry_kind, pack_artifact, pack_destination
 from ffd.core.spec import SCHEME, Template, Text
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
 

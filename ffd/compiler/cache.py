@@ -22,10 +22,9 @@ from ffd.core.packed_env import not_confidential
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Cache, Need, Spec, Task
 from ffd.core.spec_rules.cache_arguments import VERSION_HINT, uncovered_arguments
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.spec_rules.task_expressions import RUN_DIR, has_file_artifacts, mentions, names_used, requires_same_result
-from ffd.core.text import some
+from ffd.core.text import quote, some
 
 PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
 

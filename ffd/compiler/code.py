@@ -15,7 +15,7 @@ from ffd.compiler.decoding import read_as
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawCode
 from ffd.core.spec import Code
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 PATTERNS_COUNT = 200  # entries in each of `exclude` and `include`
 PATH_CHARS = 1_024

@@ -47,7 +47,6 @@ from ffd.compiler.volumes import read_storage
 from ffd.core.expr.key_order import KeyOrder
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import (
     NAME,
     PROJECT,
@@ -58,6 +57,7 @@ from ffd.core.spec_rules.scalars import (
     duration_ms,
     ttl_ms,
 )
+from ffd.core.text import quote
 
 PROJECT_LEVELS = 8
 _DEFAULT_PRIORITY = 500

@@ -18,8 +18,8 @@ from ffd.compiler import raw
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.mistakes.foreign_fields import foreign_field_hint
 from ffd.core.expr import nearest
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import NUMBER, InvalidScalar
+from ffd.core.text import quote
 
 T = TypeVar("T", bound=raw.Raw)
 

@@ -15,7 +15,7 @@ import msgspec
 from ffd.compiler.mistakes.typography import is_in_curly_quotes
 from ffd.core.expr import render_string
 from ffd.core.spec import Spec, Task
-from ffd.core.spec_rules.quoting import clean
+from ffd.core.text import clean
 
 Path = tuple[str | int, ...]
 # The `Fault.code` of a certain mistake, such as a cut-off command. The file compiles, but does not do what it says.

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ffd.compiler.graph_layout import draw, width_count
 from ffd.compiler.summary import items_count, layers, summary
 from ffd.core.spec import GangRole, Spec, Task
-from ffd.core.spec_rules.quoting import clean
+from ffd.core.text import clean
 
 _DRAWN_NODES = 100
 _DRAWN_LANES = 16

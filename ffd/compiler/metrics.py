@@ -21,7 +21,7 @@ from ffd.compiler.raw import RawTask
 from ffd.core.packed_env import pack_metrics
 from ffd.core.spec import Text
 from ffd.core.spec_rules.locations import MAX_METRICS_CHARS, directory_error
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 
 def read_metrics(name: str, raw: RawTask, path: Path, texts: TextReader, has_code: bool) -> dict[str, Text]:

@@ -15,8 +15,8 @@ from ffd.core.expr import ExprError, render_string
 from ffd.core.spec import Param, ParamType, Spec
 from ffd.core.spec_rules.limits import DocumentLimits
 from ffd.core.spec_rules.param_values import check_constraints, check_type, matches_pattern, value_of, with_fields
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import InvalidScalar, check_name
+from ffd.core.text import quote
 
 _INFERRED: dict[type, ParamType] = {bool: "bool", int: "int", float: "float", str: "string", list: "list", dict: "map"}
 _JSON_SCALAR = re.compile(r'"(?:[^"\\]|\\.)*"|[-+.\w]+')

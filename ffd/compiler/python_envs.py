@@ -47,8 +47,8 @@ from ffd.core.spec import (
     Template,
     Text,
 )
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import is_file_path
+from ffd.core.text import quote
 
 LOCK_PATH = "$FFD_SPOOL_DIR/python-lock.txt"  # where `ffd._runner.python_env.setup` writes the lock
 REQUIREMENTS_COUNT, REQUIREMENT_CHARS = 200, 500  # for a list; longer requirements belong in a file

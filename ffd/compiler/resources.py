@@ -17,8 +17,8 @@ from ffd.compiler.raw import RawGang, RawResources, RawRetry, RawTimeout, RawTop
 from ffd.core.expr import nearest
 from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, Retry, Timeouts
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
+from ffd.core.text import quote
 
 T = TypeVar("T")
 S = TypeVar("S", bound=msgspec.Struct)

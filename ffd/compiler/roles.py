@@ -32,8 +32,8 @@ from ffd.compiler.tasks import TaskReader
 from ffd.core.expr import nearest
 from ffd.core.roles import join_roles
 from ffd.core.spec import Gang, GangRole, Probe, RoleProgram, Task, Template
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import InvalidScalar, check_name, duration_ms
+from ffd.core.text import quote
 
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role

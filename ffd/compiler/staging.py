@@ -22,8 +22,8 @@ from ffd.core.packed_env import input_uris, pack_input
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Task, Template, Text
 from ffd.core.spec_rules.locations import FETCHED_WHOLE, SUBPATH_HINT, parse_run_reference, uri_error, uses_s3
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import is_file_path
+from ffd.core.text import quote
 
 MAX_INPUTS: Final = 1_000
 PATH_CHARS: Final = 1_000

@@ -55,8 +55,8 @@ from ffd.core.spec import (
     Volume,
 )
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
+from ffd.core.text import quote
 
 _EMPTY: dict[str, Any] = {}
 _ACTIONS = ("run", "command", "call", "sbatch", "use")

@@ -21,8 +21,8 @@ from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawVolume
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task, Text, Volume
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import is_file_path
+from ffd.core.text import quote
 
 CLAIM = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 RESERVED_DIRECTORIES = ("ffd", "proc", "sys", "dev")  # Top-level directories reserved for ffd and Linux.

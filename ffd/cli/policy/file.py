@@ -28,9 +28,8 @@ from ffd.core.model import TenantRow
 from ffd.core.quota.budgets import budgets_after
 from ffd.core.quota.parsing import FIELDS, quota_changes
 from ffd.core.resources import parse_amount
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms
-from ffd.core.text import counted, did_you_mean
+from ffd.core.text import counted, did_you_mean, quote
 from ffd.errors import Refusal
 
 Role = tuple[str, str]  # (role, subject)

@@ -21,7 +21,7 @@ from ffd.compiler.interpolation import Site
 from ffd.compiler.raw import RawCheckpoint
 from ffd.core.expr import references
 from ffd.core.spec import Checkpoint, Ranking, Task
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 
 def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> Ranking | None:

@@ -11,7 +11,7 @@ from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.interpolation import Site
 from ffd.core.expr import references
 from ffd.core.spec import SCHEME, Need, Task, Template
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 PATTERN_CHARS = 255
 

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ffd.compiler.diagnostics import Fault
-from ffd.core.spec_rules.quoting import clean
-from ffd.core.text import some
+from ffd.core.text import clean, some
 
 CODE: Final = "foreign_file"
 HINT: Final = "to port it, see `ffd docs from-kubernetes`"

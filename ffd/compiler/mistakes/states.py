@@ -22,7 +22,7 @@ from ffd.compiler.interpolation import Site
 from ffd.core.expr import read
 from ffd.core.expr.lexer import tokenize
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 RUN_STATES: Final = ("succeeded", "failed", "cancelled")
 TASK_STATES: Final = ("succeeded", "failed", "skipped", "cancelled")

@@ -46,10 +46,10 @@ from ffd.core.spec import (
     Task,
 )
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.rewriting import copy_labels, map_copy_expressions, map_expressions, template_tasks
 from ffd.core.spec_rules.scalars import NAME
 from ffd.core.spec_rules.task_expressions import names_used
+from ffd.core.text import quote
 
 Rename = Callable[[str], str]
 _PARAM = re.compile(rb"params\.(\w+)")

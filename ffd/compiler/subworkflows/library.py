@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ffd.compiler.diagnostics import Diagnostics, Fault, Locate, Path, show_path
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 FILE_EXTENSIONS = (".yaml", ".yml", ".json")
 

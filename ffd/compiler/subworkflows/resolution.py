@@ -46,9 +46,9 @@ from ffd.core.expr.scope import param_types
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
 from ffd.core.spec_rules.limits import DocumentLimits
 from ffd.core.spec_rules.param_values import value_of
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.rewriting import template_tasks
 from ffd.core.spec_rules.scalars import InvalidScalar
+from ffd.core.text import quote
 
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
     "use", "with_", "needs", "when", "foreach", "matrix", "max_parallel", "share_run_dir", "run", "command", "call",

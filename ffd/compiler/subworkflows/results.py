@@ -30,8 +30,8 @@ from ffd.compiler.subworkflows.inlining import Subworkflow
 from ffd.core.expr import ExprError, Scope, compile_expr, references
 from ffd.core.spec import OutputType, Result, RunResult, Spec, Task
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import InvalidScalar, check_name
+from ffd.core.text import quote
 
 _STRING: Final = r""""(?:[^"\\]|\\.)*"?|'(?:[^'\\]|\\.)*'?"""
 _WHOLE_ARTIFACT: Final = re.compile(

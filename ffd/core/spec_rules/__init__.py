@@ -9,5 +9,5 @@ expression, which it knows only at run time. A rule that only the compiler needs
     command_text, shell                  a task's command as text, and how a position in a script is quoted
     script_values, arithmetic            keep the value of an expression from running as shell code
     rewriting                            the expressions and labels of a sub-workflow's copies
-    limits, quoting                      the limits of a workflow file; values in error messages
+    limits                               the limits of a workflow file
 """

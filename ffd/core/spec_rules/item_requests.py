@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from ffd.core.roles import largest_resources, role_task, with_roles
 from ffd.core.spec import Request, Task
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import GPU_TYPE, InvalidScalar, cpu_millis, gpu_request, size_bytes
+from ffd.core.text import quote
 
 MAX_REPLICAS: Final = DocumentLimits().replicas_count
 MAX_GPUS: Final = 64  # per replica, if an expression gives the number

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from ffd.core.packed_env import artifact_destinations, input_uris
 from ffd.core.spec import RUN_SCHEME, S3_SCHEME, SCHEME, STORED_SCHEME, Template, Text
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import is_file_path
+from ffd.core.text import quote
 
 MAX_METRICS_CHARS: Final = 2_000
 # The URI of an uploaded file ends in its percent-encoded name, as in ffd://default/9f86...#train.csv.

@@ -15,8 +15,8 @@ import msgspec
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, nearest
 from ffd.core.spec import Param, ParamType, Spec
 from ffd.core.spec_rules.limits import DocumentLimits
-from ffd.core.spec_rules.quoting import quote
 from ffd.core.spec_rules.scalars import NUMBER, InvalidScalar, check_json
+from ffd.core.text import quote
 from ffd.errors import Refusal
 
 _UNKNOWN_SHOWN = 10

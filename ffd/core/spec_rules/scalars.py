@@ -10,7 +10,7 @@ import re
 from typing import Any
 
 from ffd.core.spec import WHOLE_MILLIS
-from ffd.core.spec_rules.quoting import quote
+from ffd.core.text import quote
 
 NUMBER = re.compile(r"[-+]?[0-9]{1,15}(\.[0-9]{1,15})?([eE][-+]?[0-9]{1,3})?", re.ASCII)
 NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
