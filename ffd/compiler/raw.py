@@ -390,8 +390,7 @@ class RawRetry(Raw, frozen=True, gc=False):
     window: Duration | UnsetType = UNSET
     """Retry until this much time has passed since the first failure after the last
     [progress](../concepts/retries.md#progress). Until its first checkpoint, the task gets the retries of an explicit
-    `max`, or else two if it runs on several nodes. Needs `checkpoint`, and Python 3.9 or newer in the image. Default:
-    none."""
+    `max`, or else two if it runs on several nodes. Needs `checkpoint`. Default: none."""
 
 
 class RawTimeout(Raw, frozen=True, gc=False):
@@ -405,9 +404,8 @@ class RawTimeout(Raw, frozen=True, gc=False):
     idle: Duration | UnsetType = UNSET
     """The maximum time without log output, a progress report or a heartbeat. The SDK sends heartbeats as long as the
     program keeps calling SDK functions: every 10 seconds, or up to a minute apart if the timeout allows it. A restart
-    or failover of the daemon starts the period again, and makes it at least 90 seconds long. On Kubernetes, [some
-    output does not count](../how-to/kubernetes.md#limitations). Where `ffd stack` works, the task's [Python
-    stacks](../how-to/stacks.md) are added to its log before it is stopped. Default: none."""
+    or failover of the daemon starts the period again, and makes it at least 90 seconds long. Where `ffd stack` works,
+    the task's [Python stacks](../how-to/stacks.md) are added to its log before it is stopped. Default: none."""
     step: Duration | UnsetType = UNSET
     """The maximum time without a new step from `metrics` or `ffd.progress`, which ends [a hang that keeps
     printing](../how-to/stacks.md#stop-a-hung-task). It applies from the attempt's first step until ffd starts to upload
@@ -431,8 +429,7 @@ class RawCheckpoint(Raw, frozen=True, gc=False):
     each: str | UnsetType = UNSET
     """The file that the program writes last in each checkpoint, relative to `path`, such as
     `checkpoint-*/trainer_state.json`, or a pointer file such as `latest`. A task with `foreach: tasks.NAME.checkpoints`
-    then [runs for each checkpoint](checkpoints.md) while this task runs. Both need Python 3.9 or newer in the image.
-    Default: none."""
+    then [runs for each checkpoint](checkpoints.md) while this task runs. Default: none."""
     keep: RawKeep | UnsetType = UNSET
     """Of the checkpoints that `each` finds, [keep only the best few](checkpoints.md#keep-the-best-few), as in
     `{highest: 3, by: score}`. The program's own files are not affected. Default: all that a task may read."""
