@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import filterfalse
 
+from ffd.core.model import Workflow
 from ffd.core.packed_env import program_variables
 from ffd.core.spec import Spec, Task
 from ffd.core.text import some
 from ffd.daemon.execution.variable_checksums import Differences
+from ffd.errors import Refusal
 from ffd.host.variables import GPU_LIST, SESSION_VARIABLE, inheritable
 
 NAMES_SHOWN = 12
+UNSAVED = "your variables could not be saved, so tasks lose them if another daemon takes over"
+LEFT_BEHIND = (
+    "it inherits the variables of a temporary daemon; if that matters, start your last daemon again and retry this "
+    "task. The two differ in {names}"
+)
+LOST_IN_RETRY = "the retry ran without {names}, which the run had before; if that matters, set it and retry this task"
 
 
 def difference_warnings(
@@ -45,6 +54,23 @@ def changed_since(
         return ()
     source = "your current" if has_terminal else "the daemon's"
     return (f"the {action} gets {source} variables, which differ from those that {run} had ({'; '.join(parts)})",)
+
+
+def refusal_without_terminal(row: Workflow, action: str, differences: Differences | None, user: str) -> Refusal | None:
+    """Return the refusal of a retry or repeat (`action`) that would lack variables of the run's terminal, if any.
+
+    `differences` compares the run's variables with the daemon's, and is None if the run's are unknown.
+    """
+    lacking = "them"
+    if differences is not None:
+        names = sorted(filterfalse(SESSION_VARIABLE.fullmatch, differences.missing | differences.changed))
+        if not names:
+            return None
+        lacking = f"its {some(names, NAMES_SHOWN)}" if user == row.by else "some of them"
+    message = f"{row.handle} had the variables of a terminal, and this {action} would run without {lacking}"
+    command = "ffd retry" if action == "retry" else "ffd submit --from"
+    hint = f"use `{command}` or `ffd web --local` on the daemon's machine, in a terminal with those variables"
+    return Refusal(message, code="conflict", field="submitter_env", hint=hint)
 
 
 def relevant_names(names: Iterable[str], tasks: Sequence[Task]) -> str:
