@@ -130,6 +130,7 @@ def test_the_features_of_a_task_work_in_its_image(user, runtime):
     for name, script in {"torchrun": 'echo "torchrun $1 $NODE_RANK/$NNODES"', "mpirun": 'echo "mpirun $WHERE"'}.items():
         (image / "image/bin" / name).write_text(f"#!/bin/sh\n{script}")
         (image / "image/bin" / name).chmod(0o755)
+    (project / "train.py").touch()
     tasks = {
         "call": {
             "call": "program:answer",
