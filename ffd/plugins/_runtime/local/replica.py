@@ -33,8 +33,7 @@ class Replica(msgspec.Struct, eq=False):
         kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
         has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
         launch: The launch request. After a daemon restart, it is None until the daemon sends the request again.
-        prepared_launch: The request from which this daemon prepared the replica, or None if an earlier daemon did. It
-            tells which of the optional files can exist.
+        is_prepared: Whether this daemon prepared the replica's files, and did not adopt it from an earlier daemon.
         seen_ended_at_s: The event loop time at which `stuck_replicas` first saw that the main process had exited.
         is_stuck: Whether its end has been reported although a process of it is left.
     """
@@ -50,7 +49,7 @@ class Replica(msgspec.Struct, eq=False):
     retry_timer: asyncio.TimerHandle | None = None
     has_run_commands: bool = False
     launch: Launch | None = None
-    prepared_launch: Launch | None = None
+    is_prepared: bool = False
     seen_ended_at_s: float = math.inf
     is_stuck: bool = False
 
@@ -58,6 +57,11 @@ class Replica(msgspec.Struct, eq=False):
     def is_starting(self) -> bool:
         """Whether the supervisor has yet to confirm the start request."""
         return bool(self.request)
+
+    @property
+    def prepared_launch(self) -> Launch | None:
+        """The request that tells which optional files can exist, or None if an earlier daemon prepared them."""
+        return self.launch if self.is_prepared else None
 
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.
