@@ -151,8 +151,16 @@ def test_a_fraction_of_a_gpu_is_listed_as_the_command_lists_it(site, page):
         page.get_by_role("button", name="Priority").wait_for()
         assert "sends no notices" in site.ffd("notify", "part").stderr
         assert not page.get_by_role("button", name="Notify me").count()
+        eventually(lambda: site.json("get", "part/t[0]")["use"], what="a measurement")
     finally:
         site.ffd("cancel", "part")
+    site.ffd("wait", "part")
+    use = site.json("get", "part/t[0]")["use"]
+    site.open(page, "runs/part/tasks/t?tab=use")
+    assert f"requested {use['requested_gpu_millis'] / 1000} GPUs" in page.locator(".tile").first.inner_text()
+    amount, unit = page.locator(".tile", has_text="RAM").locator("b").inner_text().split()
+    memory_bytes = float(amount) * {"KiB": 2**10, "MiB": 2**20}[unit]
+    assert memory_bytes == pytest.approx(use["overall"]["memory_bytes"], rel=0.05)
 
 
 @pytest.mark.parametrize(
@@ -174,6 +182,15 @@ def test_a_sorted_list_has_the_order_and_the_notes_of_the_command(site, page, ob
     assert note in site.ffd("ls", "--name", name, "--sort", "score").stderr
     assert note in page.locator(".note").inner_text()
     look(page, "sorted")
+
+
+def test_items_with_64_bit_values_are_shown_and_sorted_exactly(site, page):
+    seeds = [-SEED, SEED + 2, -SEED - 1, SEED + 1, -SEED - 2]
+    site.run({"name": "seeds", "tasks": {"t": {"run": "true", "matrix": {"seed": seeds}}}})
+    listed = sorted(item["values"]["matrix"]["seed"] for item in site.json("items", "seeds/t"))
+    site.open(page, "runs/seeds/tasks/t?sort=value.seed")
+    page.locator(".items").wait_for()
+    assert page.locator(".items td .value").all_inner_texts() == list(map(str, listed))
 
 
 def test_each_download_has_the_bytes_or_the_refusal_of_the_command(site, page, tmp_path):

@@ -147,6 +147,8 @@ function sorted(items, { value }, isDescending) {
   const hasValue = (/** @type {Api.ItemPage} */ item) => !NO_VALUES.includes(value(item));
   const rows = items.filter(hasValue).map((item) => ({ item, text: format.value(value(item)) }));
   const isNumeric = rows.every(({ text }) => Number.isFinite(Number(text)));
-  rows.sort((a, b) => (isDescending ? -1 : 1) * ((isNumeric && Number(a.text) - Number(b.text)) || collator.compare(a.text, b.text)));
+  // The digits decide between 64-bit integers that are equal as numbers.
+  const byText = (/** @type {string} */ a, /** @type {string} */ b) => (isNumeric && Number(a) < 0 ? -1 : 1) * collator.compare(a, b);
+  rows.sort((a, b) => (isDescending ? -1 : 1) * ((isNumeric && Number(a.text) - Number(b.text)) || byText(a.text, b.text)));
   return [...rows.map(({ item }) => item), ...items.filter((item) => !hasValue(item))];
 }
