@@ -30,6 +30,7 @@ from ffd.core.pages import EventPage
 from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.interfaces.optional import offset_after
 from ffd.plugins.ports import Chunk
+from ffd.protocol.log_text import MAX_SEARCH_TEXTS, may_contain
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 from ffd.views.attempts import LoggedAttempt
 
@@ -72,6 +73,7 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
         until_at_ms: If nonzero, stop after the output that was written before this timestamp.
         follow: Whether to wait for new output.
         cursor: The position at which to resume an earlier stream with the same query.
+        search_texts: If given, chunks of whole lines that contain none of these texts are sent without their data.
     """
 
     workflow: int
@@ -84,6 +86,7 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
     follow: bool = True
     cursor: str = ""
     until_at_ms: int = 0
+    search_texts: tuple[bytes, ...] = ()
 
     def wants(self, kind: str, subject: EventPage | AttemptId) -> bool:
         """Return whether an event starts or ends one of the selected attempts."""
@@ -193,6 +196,8 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
         raise Refusal(
             "until_at_ms must not precede since_at_ms and cannot be combined with follow", field="until_at_ms"
         )
+    if len(query.search_texts) > MAX_SEARCH_TEXTS:
+        raise Refusal(f"search_texts must not have more than {MAX_SEARCH_TEXTS} entries", field="search_texts")
     cursor = Cursor.decode(query.cursor)
     send, receive = anyio.create_memory_object_stream[_Message](limits.log_buffer_count)
     follower = _Follower(engine, query, limits, cursor, send)
@@ -267,6 +272,23 @@ class _AttemptProgress:
         self.exited = self.exited or exited
         for scope in self.waits:
             scope.cancel()
+
+
+class _SearchFilter:
+    """A filter that empties the chunks of one log in which a search can find nothing, so that they need not be sent."""
+
+    def __init__(self, texts: tuple[bytes, ...]) -> None:
+        self._texts = texts
+        self._line_start = 0  # the latest offset at which a line is known to start
+
+    def filtered(self, lines: LogLines) -> LogLines:
+        if not self._texts or not lines.data.endswith(b"\n"):
+            return lines
+        has_whole_lines = lines.offset == self._line_start
+        self._line_start = lines.next_offset
+        if has_whole_lines and not may_contain(lines.data, self._texts):
+            return msgspec.structs.replace(lines, data=b"")
+        return lines
 
 
 class _Follower:
@@ -406,10 +428,11 @@ class _Follower:
                 turn, self._last_in_order = self._last_in_order, sent
             if reading.previous is not None:
                 await reading.previous.delivered.wait()
+            search = _SearchFilter(self._query.search_texts)
             async with closing(self._read_replica_log(reading, rank, is_in_order)) as output:
                 async for lines in output:  # the first chunk is read ahead, which hides the latency of a cold store
                     await _wait_for(turn)
-                    await self._send.send(lines)
+                    await self._send.send(search.filtered(lines))
             await _wait_for(turn)
             sent.set()
             self._live_logs.discard((reading, rank))

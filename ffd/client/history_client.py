@@ -152,6 +152,7 @@ class HistoryCalls:
         follow: bool = True,
         cursor: str = "",
         until_at_ms: int = 0,
+        search_texts: Sequence[bytes] = (),
     ) -> AsyncIterator[LogBatch]:
         """Stream the logs of a workflow, task or item until it finishes.
 
@@ -170,6 +171,7 @@ class HistoryCalls:
             follow: If false, stop after the existing output instead of waiting for more.
             cursor: The `cursor` of a previously received batch, to resume after that batch.
             until_at_ms: Stop at this timestamp. Some later output may be included. Requires `follow=False`.
+            search_texts: Lets the daemon leave out whole lines that contain none of these texts.
         """
         budget = self._connection.retry_budget(lasts=follow)
         while True:
@@ -185,6 +187,7 @@ class HistoryCalls:
                 until_at_ms=until_at_ms,
                 follow=follow,
                 cursor=cursor,
+                search_texts=search_texts,
             )
             try:
                 async with self._connection.subscribe(LogsStub, "Follow", request, budget) as messages:

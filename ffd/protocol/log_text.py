@@ -21,6 +21,8 @@ UNWRITTEN = re.compile(r"\b(?:\d+ bytes of output were|output was) lost because 
 EXPLANATIONS = {"missing": "are missing from the cold store", "expired": "have expired", "": "were truncated"}
 OF_WHOLE_LOG = {"missing": "is missing", "expired": "has expired", "waiting": "is waiting"}
 CONTEXT_CHARS = 1_000  # of a matching state, on each side of the match
+MAX_SEARCH_TEXTS = 8
+_LITERAL = re.compile(rb"[^\\.^$*+?{}\[\]()]+")
 _STYLE = re.compile(TERMINAL_STYLE.encode())
 # A regular expression that can neither match a line break nor look beyond one. Others are applied line by line.
 _WITHIN_LINE = re.compile(rb"(?:\(\?i\))?(?:[^\\\[(\x00-\x1f]|\((?!\?)|\(\?:|\\[dwSb]|\\[^\w\x00-\x1f]|\[[\w .:-]+\])*")
@@ -65,6 +67,17 @@ def _for_blocks(pattern: re.Pattern[bytes]) -> re.Pattern[bytes] | None:
     return (
         re.compile(pattern.pattern, pattern.flags | re.MULTILINE) if _WITHIN_LINE.fullmatch(pattern.pattern) else None
     )
+
+
+def required_texts(pattern: re.Pattern[bytes]) -> tuple[bytes, ...]:
+    """Return the alternatives of a pattern such as `NaN|OOM`, or () if it is not just a few plain texts."""
+    texts = tuple(pattern.pattern.split(b"|"))
+    return texts if len(texts) <= MAX_SEARCH_TEXTS and all(map(_LITERAL.fullmatch, texts)) else ()
+
+
+def may_contain(data: bytes, texts: tuple[bytes, ...]) -> bool:
+    """Return whether `data` contains one of `texts`, or has colors that may interrupt one."""
+    return b"\x1b" in data or any(text in data for text in texts)
 
 
 def find_text(data: bytes, text: str) -> Iterator[tuple[int, str]]:

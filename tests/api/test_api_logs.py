@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
@@ -449,3 +450,20 @@ async def test_each_attempt_has_its_own_ranks(engine: ScriptedEngine, seed: int,
             expected += [(task, 0, number, rank) for rank in ranks or range(size) if rank < size]
     reader = await Reader().read(engine, LogQuery(workflow=1, ranks=ranks, follow=False))
     assert reader.order == expected
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_a_search_loses_no_line_that_has_its_text(engine: ScriptedEngine, seed: int) -> None:
+    rng = random.Random(seed)
+    data = b"".join(rng.choices([b"NaN", b"N\x1b[0maN", b"x" * 7, b"\n", b"\r"], [1, 1, 20, 30, 2], k=600)) + b"\n"
+    engine.add_task(1, "a")
+    run(engine, AttemptId(1, "a", 0, 1), data)
+    query, sent = LogQuery(workflow=1, follow=False, search_texts=(b"OOM", b"NaN")), b""
+    for batches_count in (3, 1, 7, len(data)):  # The stream is resumed three times.
+        async with logs.follow(engine, query, ApiLimits(log_chunk_bytes=rng.choice([4, 8]))) as batches:
+            while batches_count and (batch := await anext(batches, None)):
+                batches_count -= 1
+                sent += b"".join(lines.data for lines in batch.lines)
+                query = msgspec.structs.replace(query, cursor=batch.cursor)
+    assert len(sent) < len(data)
+    assert re.findall(b".*N.*", sent) == re.findall(b".*N.*", data)

@@ -12,7 +12,7 @@ from ffd.api.http.log_route import _matches_in
 from ffd.cli.viewing import log_tail
 from ffd.cli.viewing import logs as command
 from ffd.core.pages import TaskPage, WorkflowPage
-from ffd.protocol.log_text import find_text, last_redraw, lines_that_may_match
+from ffd.protocol.log_text import find_text, last_redraw, lines_that_may_match, required_texts
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
 WORDS = [b"loss", b"NaN", b" ", b"\n", b"\n", b"\n", b"\r", b"\r\n", b"\x1b[31m", b"\xff", b"x" * 6]
@@ -99,6 +99,7 @@ def test_a_tail_reads_a_progress_bar_once(ffd: Ffd, network: Network, monkeypatc
 @pytest.mark.parametrize("text", PATTERNS)
 def test_a_block_loses_no_matching_line(text: bytes) -> None:
     rng, pattern = random.Random(1), re.compile(text)
+    assert required_texts(pattern) == ((text,) if text == b"NaN" else ())
     for _ in range(300):
         lines = command.split(random_log(rng)[: rng.choice([20, 999])] + b"\n")
         found = [

@@ -57,6 +57,7 @@ class Logs(logs_grpc.LogsBase):
             until_at_ms=request.until_at_ms,
             follow=request.follow,
             cursor=request.cursor,
+            search_texts=tuple(request.search_texts),
         )
         async with logs.follow(access.engine, query, access.limits) as batches:
             async for batch in batches:

@@ -142,6 +142,7 @@ class Events(Scope):
     """The query parameters for reading a workflow's events.
 
     Attributes:
+        token: Where to continue. Outside a stream, `last` selects a workflow's last `limit` events.
         version: 1 for the stable public event format, or 0 for the internal format, which can change.
         follow: If false, a stream ends after the existing events.
     """

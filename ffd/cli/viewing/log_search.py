@@ -1,7 +1,8 @@
 """`ffd logs --grep` without a reference: search the logs of all workflows that ran in a project during a period.
 
 The daemon selects the workflows and byte ranges, with the caller's usual access. The pattern is matched here, so it
-means the same on every log, and a slow pattern delays only this command.
+means the same on every log, and a slow pattern delays only this command. For a plain text, the daemon also leaves out
+the blocks of lines that lack it.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from ffd.cli.viewing.logs import Printer, Stream
 from ffd.display import terminal
 from ffd.errors import PluginError, Refusal
-from ffd.protocol.log_text import lines_that_may_match
+from ffd.protocol.log_text import lines_that_may_match, required_texts
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogLines
@@ -98,7 +99,13 @@ async def run(client: Client, search: Search) -> None:
 
 async def _search_workflow(client: Client, ref: str, search: Search, printer: MatchPrinter) -> None:
     """Print one workflow's matching lines. Fetch its tasks, which name the logs, only if something may print."""
-    batches = client.follow_log(ref, since_at_ms=search.since_at_ms, until_at_ms=search.until_at_ms, follow=False)
+    batches = client.follow_log(
+        ref,
+        since_at_ms=search.since_at_ms,
+        until_at_ms=search.until_at_ms,
+        follow=False,
+        search_texts=required_texts(search.pattern),
+    )
     async with aclosing(cast("AsyncGenerator[object]", batches)):  # `take` raises at the limit.
         async for batch in batches:
             if printer.tasks or any(_may_print(lines, search.pattern) for lines in batch.lines):
@@ -108,7 +115,7 @@ async def _search_workflow(client: Client, ref: str, search: Search, printer: Ma
 
 
 def _may_print(lines: LogLines, pattern: re.Pattern[bytes]) -> bool:
-    if lines.dropped_bytes or lines.dropped_reason or not lines.data.endswith(b"\n"):
+    if lines.dropped_bytes or lines.dropped_reason or (lines.data and not lines.data.endswith(b"\n")):
         return True
     return bool(lines_that_may_match(lines.data, pattern))
 

@@ -23,7 +23,14 @@ from ffd.core.text import some
 from ffd.display import formatting, terminal
 from ffd.errors import Refusal
 from ffd.protocol.gang_roles import find_role, global_rank, role_suffix
-from ffd.protocol.log_text import describe_loss, is_plain, last_redraw, lines_that_may_match, unwritten_output
+from ffd.protocol.log_text import (
+    describe_loss,
+    is_plain,
+    last_redraw,
+    lines_that_may_match,
+    required_texts,
+    unwritten_output,
+)
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogBatch, LogLines
@@ -201,6 +208,8 @@ async def _print_logs(query: Query, printer: Printer, tail: int | None, follow: 
         from ffd.cli.viewing.log_tail import print_tail
 
         cursor = await print_tail(query, tail, printer)
+    if printer.grep is not None:
+        query = query._replace(search_texts=required_texts(printer.grep))
     if tail is None or follow:
         async for batch in query.batches(follow=follow, cursor=cursor):
             await printer.add_new_tasks(query.client, query.target.workflow, batch.lines)
@@ -274,6 +283,7 @@ class Query(NamedTuple):
         attempt: The attempt number, or 0 for all attempts.
         since_at_ms: The timestamp to start from, or 0 to read from the beginning.
         until_at_ms: The timestamp to stop at, or 0 to read to the end.
+        search_texts: Texts of which each wanted line contains one, or () if all lines are wanted.
     """
 
     client: Client
@@ -282,6 +292,7 @@ class Query(NamedTuple):
     attempt: int
     since_at_ms: int = 0
     until_at_ms: int = 0
+    search_texts: tuple[bytes, ...] = ()
 
     def batches(self, *, follow: bool, offset: int = 0, cursor: str = "") -> AsyncIterator[LogBatch]:
         """Stream batches of log data, starting at the byte `offset` in each log or resuming after `cursor`.
@@ -301,6 +312,7 @@ class Query(NamedTuple):
             until_at_ms=self.until_at_ms,
             follow=follow,
             cursor=cursor,
+            search_texts=self.search_texts,
         )
 
     def is_single_stream(self, tasks: Mapping[str, TaskPage]) -> bool:

@@ -48,7 +48,7 @@ class LogChunk(_message.Message):
     def __init__(self, attempt: _Optional[int] = ..., rank: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., dropped_bytes: _Optional[int] = ..., eof: bool = ..., dropped_reason: _Optional[str] = ..., dropped_detail: _Optional[str] = ...) -> None: ...
 
 class FollowLogRequest(_message.Message):
-    __slots__ = ("ref", "project", "task", "item", "attempt", "ranks", "offset", "follow", "cursor", "since_at_ms", "until_at_ms")
+    __slots__ = ("ref", "project", "task", "item", "attempt", "ranks", "offset", "follow", "cursor", "since_at_ms", "until_at_ms", "search_texts")
     REF_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -60,6 +60,7 @@ class FollowLogRequest(_message.Message):
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_TEXTS_FIELD_NUMBER: _ClassVar[int]
     ref: str
     project: str
     task: str
@@ -71,7 +72,8 @@ class FollowLogRequest(_message.Message):
     cursor: str
     since_at_ms: int
     until_at_ms: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ..., offset: _Optional[int] = ..., follow: bool = ..., cursor: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ...) -> None: ...
+    search_texts: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ..., offset: _Optional[int] = ..., follow: bool = ..., cursor: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., search_texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LogBatch(_message.Message):
     __slots__ = ("lines", "cursor")
