@@ -38,7 +38,7 @@ class ItemLogs(NamedTuple):
     """What a reader of logs must know of one item, or of a whole fan-out.
 
     Attributes:
-        item: The item's index, or -1 for a whole fan-out.
+        item: The item's index, or -1 if the task may have several.
         attempts: The item's attempts, oldest first, or None if they must be read from the event log.
         has_ended: Whether the item or task that was asked for has ended.
         token: A position in the event log that precedes all later changes.
@@ -58,7 +58,7 @@ def item_logs(state: State, workflow: int, task: str, item: int, token: str) -> 
     live = state.workflows[workflow]
     spec = live.dag.tasks[task]
     own = live.tasks[task]
-    if item < 0 and spec.is_fanout:
+    if item < 0 and (spec.is_fanout or live.row.mended):  # An earlier definition may have had more items.
         return ItemLogs(-1, None, own.row.state in TERMINAL, token)
     index = max(item, 0)
     row = own.items[index] if index < len(own.items) else Item()
