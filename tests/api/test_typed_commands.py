@@ -30,7 +30,7 @@ def test_a_command_that_needs_a_shell_is_refused(line, error):
 
 
 def test_a_pasted_command_keeps_its_words():
-    line = "# try 2\r\nenv A=1 python3 t.py \\\r\n  --tag a#b  # was 1\r\n"
+    line = "# try 2\r\nenv A=1 python3 t.py \\\r\n  --tag\\\r\n a#b  # was 1\r\n"
     assert split_command(line) == ["env", "A=1", "python3", "t.py", "--tag", "a#b"]
 
 

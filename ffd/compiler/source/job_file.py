@@ -28,13 +28,15 @@ from ffd.core.workflow.one_line import COMMAND_FILENAME, ONE_LINE_TASK, SPLIT_DA
 from ffd.errors import Refusal
 
 DESCRIPTION_CHARS = 800
-_QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", re.DOTALL)
+_QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\\r\n|\\.""", re.DOTALL)
 _SETUP_SEPARATOR = re.compile(r"\n| && (?=ln |\{ )")
 _SHELL_SYNTAX = re.compile(r"[|&;<>$`*]|^~")
 _EXPANSION = re.compile(r"[$`]")
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
 # A comment, a continued line, a word, or a quote or backslash that nothing completes
-_TOKEN = re.compile(r"""(#[^\n]*|\\\n)|((?:'[^']*'|"(?:[^"\\]|\\.)*"|\\.|[^ \t\r\n'"\\])+)|(['"\\\n])""", re.DOTALL)
+_TOKEN = re.compile(
+    r"""(#[^\n]*|\\\r?\n)|((?:'[^']*'|"(?:[^"\\]|\\.)*"|\\\r\n|\\.|[^ \t\r\n'"\\])+)|(['"\\\n])""", re.DOTALL
+)
 
 
 def dump_job(document: dict[str, Any]) -> bytes:
@@ -62,7 +64,7 @@ def split_command(line: str) -> list[str]:
     """
     words: list[str] = []
     has_ended = False
-    for token in _TOKEN.finditer(line.replace("\\\r\n", "\\\n")):
+    for token in _TOKEN.finditer(line):
         word, other = token[2], token[3]
         if other == "\n":
             has_ended = bool(words)
@@ -98,7 +100,7 @@ def _quoted_text(match: re.Match[str]) -> str:
         return part[1:-1]
     if part[0] == '"':
         return re.sub(r'\\(?:([$`"\\])|\n)', r"\1", part[1:-1])
-    return part[1:].replace("\n", "")
+    return "" if part.endswith("\n") else part[1]
 
 
 def _masked(script: str) -> str:
