@@ -161,10 +161,9 @@ class Exits:
         exited = exit_report.exit_report(
             replica.key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, ended_at_ms
         )
-        launch = replica.prepared_launch
-        if launch is None or launch.recording:
+        if replica.optional_files.has_reads:
             exited = exit_report.collect_reads(exited, prefix)
-        if launch is None or launch.submitted:
+        if replica.optional_files.has_journal:
             exited = exit_report.collect_journal(exited, prefix)
         if record.lost_log_bytes:
             exited = with_lost_output(exited, f"{prefix}.log", record.lost_log_bytes)

@@ -21,6 +21,22 @@ from ffd.plugins._runtime.local.records import Key
 from ffd.plugins._runtime.local.supervisor_client import SupervisorClient
 
 
+class OptionalFiles(msgspec.Struct, frozen=True):
+    """Which of the files that only some tasks need a replica may have."""
+
+    has_program: bool = True  # a script, or a function's arguments
+    has_reads: bool = True
+    has_journal: bool = True
+
+    @classmethod
+    def of(cls, launch: Launch) -> OptionalFiles:
+        return cls(
+            has_program=bool(launch.script or launch.function),
+            has_reads=bool(launch.recording),
+            has_journal=bool(launch.submitted),
+        )
+
+
 class Replica(msgspec.Struct, eq=False):
     """A local replica that is starting, running or being cleaned up.
 
@@ -33,7 +49,7 @@ class Replica(msgspec.Struct, eq=False):
         kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
         has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
         launch: The launch request. After a daemon restart, it is None until the daemon sends the request again.
-        is_prepared: Whether this daemon prepared the replica's files, and did not adopt it from an earlier daemon.
+        optional_files: The files that its exit must look for. An adopted replica may have all of them.
         seen_ended_at_s: The event loop time at which `stuck_replicas` first saw that the main process had exited.
         is_stuck: Whether its end has been reported although a process of it is left.
     """
@@ -49,7 +65,7 @@ class Replica(msgspec.Struct, eq=False):
     retry_timer: asyncio.TimerHandle | None = None
     has_run_commands: bool = False
     launch: Launch | None = None
-    is_prepared: bool = False
+    optional_files: OptionalFiles = OptionalFiles()
     seen_ended_at_s: float = math.inf
     is_stuck: bool = False
 
@@ -57,11 +73,6 @@ class Replica(msgspec.Struct, eq=False):
     def is_starting(self) -> bool:
         """Whether the supervisor has yet to confirm the start request."""
         return bool(self.request)
-
-    @property
-    def prepared_launch(self) -> Launch | None:
-        """The request that tells which optional files can exist, or None if an earlier daemon prepared them."""
-        return self.launch if self.is_prepared else None
 
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.

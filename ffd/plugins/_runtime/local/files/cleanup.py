@@ -7,7 +7,6 @@ import os
 
 import anyio.to_thread
 
-from ffd.core.effects import Launch
 from ffd.plugins import checksums
 from ffd.plugins._runtime.local.files.inline_files import WRITTEN_DIR
 from ffd.plugins._runtime.local.prepare import CHECKSUMS_DIR
@@ -16,13 +15,8 @@ SUFFIXES = (".script", ".with.json")
 KEPT_BYTES = 4096  # Deleting a smaller file frees little, and slows down later file creation on some file systems.
 
 
-def remove_large_inputs(prefix: str, launch: Launch | None) -> None:
-    """Delete a replica's script and function arguments if they are large. Each item of a fan-out has its own copy.
-
-    `launch` is the request from which the replica was prepared, if that is known.
-    """
-    if launch is not None and not (launch.script or launch.function):
-        return
+def remove_large_inputs(prefix: str) -> None:
+    """Delete a replica's script and function arguments if they are large. Each item of a fan-out has its own copy."""
     for suffix in SUFFIXES:
         try:
             if os.stat(prefix + suffix).st_size > KEPT_BYTES:
