@@ -52,7 +52,7 @@ def compile_script(source: str) -> Script:
     reader = ShellReader()
     runs_variables = _RUNS_VARIABLE.search(source) is not None
     for index, part in enumerate(parsed.parts):
-        if index % 2 == 0:
+        if index % 2 == 0:  # Literal text and expressions alternate.
             pieces.append(part)
             reader.feed(part)
             continue

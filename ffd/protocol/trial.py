@@ -1,7 +1,12 @@
-"""What the client and the daemon share about a trial, which is a shell that runs one command.
+"""What the client and the daemon share about `ffd shell -- COMMAND`, which the code calls a *trial*.
 
-The shell holds a lease, so that it cannot outlive its command. The lease is a file. The command's exec session creates
-it every few seconds, and the shell's task removes it twice a minute. When the file is missing, the shell ends.
+This is unrelated to the trials of a sweep. `ffd shell` submits a task, the *shell*, which holds resources and waits.
+The client runs COMMAND inside that task, as `ffd exec` does, and then cancels the shell.
+
+A lease ends the shell even if the client cannot cancel it. The lease is a file:
+
+    RUN_WITH_LEASE   runs in the exec session, and creates the file every `RENEW_S` until that session is killed
+    WATCH_LEASE      runs in the shell's task, removes the file every `LEASE_S`, and ends the task if it was missing
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ _LEASE = '"$ffd_dir/lease"'
 # The first line of the shell's task, whose next line replaces the process `$$` with the shell.
 WATCH_LEASE = f"{{ {_FIND_DIRECTORY}; while sleep {LEASE_S} && rm {_LEASE}; do :; done; kill $$; }} >/dev/null 2>&1 &"
 # The script that runs the command in its arguments. The command's outputs must not become those of the shell's task.
-# `job_setup.sh` creates the links and directories of a one-line job, which any command needs as much as the job's own.
+# If the shell reproduces a job of `ffd run -- COMMAND`, `job_setup.sh` creates that job's links and directories.
 RUN_WITH_LEASE = (
     f"{_FIND_DIRECTORY}; (while true >{_LEASE}; do sleep {RENEW_S}; done </dev/null >/dev/null 2>&1 &); "
     '[ ! -f "$ffd_dir/job_setup.sh" ] || sh -e "$ffd_dir/job_setup.sh" || exit; '
@@ -29,7 +34,13 @@ def trial_argv(command: tuple[str, ...]) -> tuple[str, ...]:
 
 
 class SharedPlaces(NamedTuple):
-    """The places where a shell's changes reach the task `ref`. `checkpoint` is "" if the shell has its own copy."""
+    """The places that a shell shares with the task that it reproduces. The client shows them before a trial starts.
+
+    Attributes:
+        ref: The reference of that task.
+        places: Descriptions, such as "the volume at /data". What the command changes there reaches the task.
+        checkpoint: The path of the task's checkpoint, or "" if the shell has its own copy.
+    """
 
     ref: str = ""
     places: tuple[str, ...] = ()

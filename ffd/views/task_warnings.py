@@ -1,4 +1,7 @@
-"""List the distinct warnings of a task that has ended. Without success, only restarts of services are listed.
+"""List the distinct warnings of a task that has ended.
+
+A task that succeeded lists all warnings of its items. Any other task lists only the warnings that a service in its gang
+was restarted. A warning that the run already shows as a doubt is left out.
 
 Thousands of items may each have their own text for one problem, such as an invalid `loss`. So that these hide no other
 problem, the list begins with the first text of each key in `Item.warnings`, continues with the second, and so on.
@@ -24,18 +27,19 @@ def with_warnings(page: TaskPage, live: LiveWorkflow, own_warnings: Sequence[str
     """Add the warnings of a task's items to its page, after the non-empty `own_warnings` of the task as a whole."""
     item_counts: Counter[str] = Counter()  # by text
     text_counts: Counter[str] = Counter()  # by key
-    firsts = [(0, -1, text) for text in own_warnings if text]  # (number among its key's texts, item, text)
+    # Each distinct text, as (its position among the texts of its key, the first item that has it or -1, the text).
+    distinct = [(0, -1, text) for text in own_warnings if text]
     task = live.tasks[page.name]
     for index, item in enumerate(task.items):
         warnings = item.warnings if task.row.state == "succeeded" else item_restarts(item)
         keys = {text: key for key, text in (warnings or {}).items()}
         for text, key in keys.items():
             if text not in item_counts:
-                firsts.append((text_counts[key], index, text))
+                distinct.append((text_counts[key], index, text))
                 text_counts[key] += 1
             item_counts[text] += 1
 
-    doubted = "\n".join([doubt.text for doubt in concerning(live.row.doubts, page.name)])
-    found = [(index, text) for _, index, text in sorted(firsts) if text not in doubted]
+    doubt_texts = "\n".join([doubt.text for doubt in concerning(live.row.doubts, page.name)])
+    found = [(index, text) for _, index, text in sorted(distinct) if text not in doubt_texts]
     listed = [WarningPage(text=text, item=at, item_count=item_counts[text]) for at, text in found[:MAX_LISTED_COUNT]]
     return replace(page, warnings=tuple(listed), warnings_count=len(found))

@@ -11,8 +11,14 @@ The digest of a tree depends on where its chunks begin, so the replicas agree on
 A chunk's digest needs all of its bytes in one place. Rank 0 therefore assembles a shared chunk from *fragments*, which
 the others send as temporary blobs. The result is exactly the blobs of a single upload of the merged directory.
 
-The messages are JSON blobs, whose digests travel as the `parts` of a phase. If any step fails or is left out,
-`store` merges the files themselves instead.
+`gang_exchange` sends the messages, which are JSON blobs, and calls this module in this order:
+
+1. Each rank creates a `ReplicaCopy`, which lists its files.
+2. Rank 0 creates an `Assembly` from the lists, which computes the `Layout`.
+3. Each rank calls `ReplicaCopy.upload_share`.
+4. Rank 0 calls `Assembly.finish` with the `Share` of each rank.
+
+If a step raises `NeedsFiles`, fails or is left out, the module `store` brings the files to rank 0 and merges them.
 """
 
 from __future__ import annotations
@@ -41,7 +47,7 @@ if TYPE_CHECKING:
     from ffd.sdk.blob_store.client import BlobClient
 
 TEMPORARY = b"ffd temporary blob "  # a blob that starts with the SHA-256 of this and a key can be deleted with that key
-MARK_BYTES = 32
+MARK_BYTES = 32  # the length of that SHA-256
 SHARED = -1  # in place of the rank that uploads a chunk
 
 
@@ -110,11 +116,13 @@ class ReplicaCopy:
         files = [entry for entry in entries if entry.kind in REGULAR]
         self._signatures = {entry.path: self._signature_of(entry.path) for entry in files}
         for entry in files:
-            if self._signatures[entry.path][2] != entry.size:
+            _, _, size, _ = self._signatures[entry.path]
+            if size != entry.size:
                 raise chunking.changed_error(self.path_of(entry.path))
         changes = initial.changes()
         if initial.names() and not changes:
             raise NeedsFiles  # The program has replaced the artifact's directory by a link.
+        # The names from `initial` start with a slash, which the paths of entries lack.
         untouched, deleted = ([name[1:] for name in changes.get(kind, ())] for kind in ("untouched", "deleted"))
         changed = {name[1:] for name in initial.names()}.difference(untouched, deleted)
         hashes = {path: self.hash_of(path) if rank and path in self._signatures else "" for path in sorted(changed)}
@@ -137,15 +145,16 @@ class ReplicaCopy:
     def upload_share(self, layout: Layout) -> Share:
         """Upload what the layout assigns to this replica."""
         hashes = {path: self.hash_of(path) for path, rank in layout.compared if rank == self.rank}
-        if layout.files and layout.files[0][0] == "":
-            is_owner = layout.files[0][2] == self.rank
+        if layout.files and layout.files[0][0] == "":  # The artifact is a single file, which its owner uploads whole.
+            _, _, owner = layout.files[0]
+            is_owner = owner == self.rank
             return Share([], [], hashes, transfer.upload(self.client, self.root) if is_owner else None)
         own, shared = [], []
         for uploader, spans in layout.chunks():
             local = [span._replace(path=self.path_of(span.path)) for rank, span in spans if rank == self.rank]
             if uploader == self.rank:
                 own.append(local)
-            elif self.rank:
+            elif self.rank:  # Rank 0 sends no fragments, because it assembles the shared chunks.
                 shared += local
         chunks = [chunk.digest for chunk in store_spans(self.client, own)]
         sizes = chunking.chunk_sizes(sum(span.size for span in shared), transfer.CHUNK_BYTES)

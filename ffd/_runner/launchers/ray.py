@@ -86,16 +86,22 @@ while True:
 
 
 class Ray:
-    """The Ray node of one replica."""
+    """The Ray node of one replica, which `main` drives.
+
+    The leader, which is the first replica, enters `leading` and calls `start`. While the program runs, it awaits
+    `wait_for_failure`. Every other replica only calls `work`. `key` is the leader's random secret, from which all
+    nodes derive Ray's token.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica, self._python = replica, _find_python()
         self._stack = AsyncExitStack()
-        self._directory, self._mark = "", secrets.token_hex(8)
+        self._directory = ""
+        self._mark = secrets.token_hex(8)  # in the environment of the program's processes, so `interrupt` finds them
 
     @asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:
-        """Kill the node's processes and delete its files at the end."""
+        """Create the node's directory. At the end, kill its processes and delete its files. `work` uses this too."""
         async with self._stack:
             self._directory = self._stack.enter_context(socket_directory())
             yield
@@ -125,7 +131,10 @@ class Ray:
                 os.kill(pid, signal.SIGTERM)
 
     async def wait_for_failure(self) -> str:
-        """Return the probe's next report, or the message for the end of the head."""
+        """Return the probe's next report, or an error message if the head or the probe has ended.
+
+        The report "complete", which `start` awaits, means that all nodes have joined. Any other describes a failure.
+        """
         assert self._probe.stdout is not None
         report = await first_of(self._node.wait(), self._probe.stdout.readline())
         if report and isinstance(report, bytes):
@@ -147,6 +156,7 @@ class Ray:
     def _env(self, key: str) -> dict[str, str]:
         """Return the variables of the node and the program. The task's `env` may choose another authentication."""
         inherited = {name: value for name, value in os.environ.items() if name not in RAY_VARIABLES}
+        # SPT_NOENV stops setproctitle from overwriting the environment, by which ffd finds a task's processes.
         env = {"RAY_AUTH_MODE": "token", "SPT_NOENV": "1", **inherited, **RAY_SETTINGS}
         env["RAY_TMPDIR"] = self._directory
         if "RAY_AUTH_TOKEN_PATH" not in env:

@@ -11,6 +11,14 @@ A task's work is determined by:
 The cache hashes these values when an item is ready to run (`core.cache.cache_key`). A retry must decide before
 anything runs, so `has_same_work` compares the expressions and the params in them instead of their values. The retry
 then reruns everything downstream of a changed task, which covers point 5.
+
+Terms in this module:
+
+* A field's *mark* is the `Affects` value in its annotation in `Task`. The marks define the lists of fields above.
+* A *source* is the text of an expression, such as `params.lr * 2`.
+* A *copy* is one instance of a sub-workflow. Its *results* are expressions over its inner tasks, and the sources
+  and variables *behind* a result are those that define it.
+* `Item.has_inputs` means that the program has read its params through the SDK (point 4). It is unrelated to `Inputs`.
 """
 
 from __future__ import annotations
@@ -260,6 +268,7 @@ def has_same_checkpoint_path(name: str, old: Inputs, new: Inputs) -> bool:
 
 
 def _graph(name: str, inputs: Inputs) -> Any:
+    """Return everything that decides whether the task runs and with which items, only for comparison."""
     task = inputs.dag.tasks[name]
     sources = (task.when, *(task.foreach.expressions if isinstance(task.foreach, Template) else ()))
     fields = [getattr(task, field) for field in GRAPH_FIELDS]
@@ -268,6 +277,7 @@ def _graph(name: str, inputs: Inputs) -> Any:
 
 
 def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
+    """Return points 1 to 4 of the module's list, except for the files, only for comparison."""
     task, copies = inputs.dag.tasks[name], inputs.dag.enclosing.get(name)
     key = task.cache.key if task.cache else ()
     templates = (
@@ -281,7 +291,7 @@ def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
     ]
     sdk_params: Any = None
     if reads_params:
-        late = copies[-1].late_params if copies else {}
+        late = copies[-1].late_params if copies else {}  # the expressions of params that are known only at run time
         sdk_params = visible_params(inputs.dag, inputs.params, name), late
         sources += late.values()
         for need in task.needs:

@@ -1,4 +1,11 @@
-"""Store what cached tasks were seen to write, in small files in `<state>/written-files`. The I/O is blocking."""
+"""Store what cached tasks were seen to write, in small files in `<state>/written-files`. The I/O is blocking.
+
+The cache uses these records to notice that a later run has overwritten the files of a cached result. A record maps
+paths to `SeenFile`s. `written_files` has the rules, and chooses the keys of two kinds of records:
+
+* A task's records say which run last wrote each of its files.
+* A directory's record says which of its files are outputs of a task, and which are input data.
+"""
 
 from __future__ import annotations
 
@@ -22,18 +29,18 @@ class SeenFile(msgspec.Struct, omit_defaults=True):
 
     # In the records of a task:
     version: str = ""  # as the task last wrote it
-    run: tuple[int, int] = (0, 0)  # the number and the round of that run
+    run: tuple[int, int] = (0, 0)  # the number of that run, and its round, which a manual retry increases
     item: int = 0
     is_certain: bool = False  # that item wrote it, rather than one that ran at the same time
     is_shared: bool = False  # several items of one run wrote it, so it is no item's result
     is_appended: bool = False  # its runs add to the file, and so overwrite nothing
     is_updated: bool = False  # the write built on the old content, but may have changed it
     is_extended: bool = False  # the write added to the file's end, so others may do that too
-    is_taken_over: bool = False  # see `intermediate_files`
-    used_up_by: str = ""  # the `dependents_digest` of the run that used it up
+    is_taken_over: bool = False  # a later task of the run replaced it, so it is no longer part of the result
+    used_up_by: str = ""  # if a later task deleted or updated it, that run's `intermediate_files.dependents_digest`
     # In the record of a directory:
-    writer: tuple[str, str] = ("", "")  # the names of the workflow and the task
-    is_data: bool = False  # a cached result has recorded it
+    writer: tuple[str, str] = ("", "")  # the names of the workflow and the task whose output it is
+    is_data: bool = False  # a cached result has recorded it as input data
     changed_in: list[int] = []  # the last runs during which it changed although it seemed to be data
 
 

@@ -40,5 +40,5 @@ async def damaged_records(store: CheckedStore) -> list[str]:
                     msgspec.json.decode(row, type=kind)
                 except msgspec.DecodeError as error:
                     problems.append(f"the record {name.removeprefix(ROW_PREFIX)} is damaged: {error}")
-            start = f"{rows[-1][0]}\x01"
+            start = f"{rows[-1][0]}\x01"  # the first name after this page
     return problems

@@ -1,8 +1,8 @@
 """Export events to a Redis stream.
 
-Redis can lose acknowledged writes, so the key of the last message is kept in Redis too. One script writes it together
-with the entries, and both are therefore lost or kept together. Entries get automatic IDs, so a stream can take replays,
-have several writers and be trimmed.
+Redis can lose acknowledged writes, so the export's position, which is the last `Message.key`, is kept in Redis too.
+One script writes it together with the entries, and both are therefore lost or kept together. Entries get automatic IDs,
+so a stream can take replays, have several writers and be trimmed.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from ffd._portable import tcp
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import Message, SinkContext, SinkSettings, SinkTraits
 
-# KEYS: the stream and the last key. The last key does not count if the stream has been deleted. `pcall` lets a user
-# without the permission for EXISTS continue.
+# KEYS: the names of the stream and of the position. The position does not count if the stream has been deleted. `pcall`
+# lets a user without the permission for EXISTS continue.
 _HELD = "local held = redis.pcall('EXISTS', KEYS[1]) ~= 0 and redis.call('GET', KEYS[2]) or ''\n"
-# ARGV: the expected last key, and then a line of `KEY JSON` per message. The client
+# ARGV: the expected position, and then a line of `KEY JSON` per message. The client
 # library takes much longer to encode thousands of arguments than the script takes to split one.
 APPEND = f"""{_HELD}
 if held ~= ARGV[1] then return 0 end

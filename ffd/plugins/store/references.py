@@ -1,4 +1,8 @@
-"""Read the rows that refer to the blob store and the cold store, at one commit and without a lease."""
+"""Read the database rows that refer to blobs, or to logs in the cold store (the bucket to which old logs move).
+
+`ffd fsck`, `ffd doctor` and `ffd backup verify` check that those objects exist (`daemon.backup.blob_check`). All rows
+come from one commit. Reading needs no leader lease, so a daemon may be running.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +11,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ffd.plugins.interfaces.records import ROW_PREFIX
+
 SCHEDULES = "schedule/"
-RECORDS = (
-    "logs/database",
-    "logs/workflow/",
-    "logs/size/",
-    "archive/id/",
-    "retention/policy",
-    SCHEDULES,
-)  # key prefixes
-ALL = 2**62
-READ_S = 3_600.0
+OLD_ARCHIVE = "archive/id/"  # archived workflows that have not been migrated to the table `archived` yet
+RECORD_PREFIXES = ("logs/database", "logs/workflow/", "logs/size/", OLD_ARCHIVE, "retention/policy", SCHEDULES)
+ALL = 2**62  # more than any ID or number of rows
+READ_S = 3_600.0  # the timeout of the Postgres transaction
 
 
 class References(NamedTuple):
@@ -30,28 +30,30 @@ class References(NamedTuple):
 
 
 class _Database(NamedTuple):
+    """An open snapshot, and the parts of the SQL that differ between SQLite and Postgres."""
+
     fetch: Callable[[str], Awaitable[Sequence[Any]]]
-    schema: str
-    has_uri: str
-    has_history: bool
+    schema: str  # the prefix of table names
+    uri_condition: str  # an SQL condition: the row contains `ffd://`
+    has_history: bool  # whether the history tables exist, which an old database lacks
 
 
 async def read_references(store: str, state_dir: Path, settings: Any, limit: int = ALL) -> References | None:
     """Read the last `limit` rows of each kind from the named store. Return None for a store plugin other than ours."""
     if store not in OPENERS:
         return None
-    async with OPENERS[store](state_dir, settings) as (fetch, schema, has_uri, has_history):
+    async with OPENERS[store](state_dir, settings) as (fetch, schema, uri_condition, has_history):
         last = f"DESC LIMIT {limit:d}"
         workflows = dict(map(tuple, await fetch(f"SELECT id, row FROM {schema}workflows ORDER BY id {last}")))
-        where = f"workflow >= {min(workflows, default=ALL):d} AND {has_uri}"
+        where = f"workflow >= {min(workflows, default=ALL):d} AND {uri_condition}"
         items = await fetch(f"SELECT workflow, row FROM {schema}items WHERE {where} ORDER BY workflow {last}")
         archived = await fetch(f"SELECT row FROM {schema}archived ORDER BY id {last}") if has_history else ()
         records = {}
-        for prefix in RECORDS:
-            where = f"name >= '~{prefix}' AND name < '~{prefix}~'"
+        for prefix in RECORD_PREFIXES:
+            where = f"name >= '{ROW_PREFIX}{prefix}' AND name < '{ROW_PREFIX}{prefix}~'"  # `~` is last in ASCII
             for name, row in await fetch(f"SELECT name, row FROM {schema}meta WHERE {where} ORDER BY name {last}"):
-                records[name.removeprefix("~")] = row
-    unmigrated = [row for key, row in records.items() if key.startswith("archive/id/")]
+                records[name.removeprefix(ROW_PREFIX)] = row
+    unmigrated = [row for key, row in records.items() if key.startswith(OLD_ARCHIVE)]
     return References(
         workflows, [(each, row) for each, row in items], [row for (row,) in archived] + unmigrated, records
     )

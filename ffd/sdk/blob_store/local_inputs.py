@@ -59,7 +59,7 @@ class LocalInputs:
         types = {name: declared[name]["type"] for name in file_params(document)}
         self._given = _given_values(request, types)
         self.unset = [name for name in types if name not in self._given and declared[name].get("required")]
-        for name in self._given:
+        for name in self._given:  # A default that the request overrides is not uploaded.
             declared[name].pop("default", None)
 
         places = dict.fromkeys(_marked_paths(document), "the workflow")  # path -> what names it

@@ -169,7 +169,7 @@ class PendingTable(Table):
             for index, text in enumerate(textwrap.wrap(terminal.cell(group.cause), width, subsequent_indent="  "))
         ]
 
-    def page_of(self, line: CauseLine) -> PendingGroup:
+    def row_of(self, line: CauseLine) -> PendingGroup:
         return line.group
 
     def place(self) -> tuple[int, int]:

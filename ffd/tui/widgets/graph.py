@@ -46,7 +46,7 @@ class Graph(Table):
         self._drawn_edges: list[tuple[str, str]] = []
         self._edges_width = 0
 
-    def page_of(self, line: Branch) -> TaskPage | None:
+    def row_of(self, line: Branch) -> TaskPage | None:
         return line.page
 
     def place(self) -> tuple[int, int]:

@@ -99,15 +99,16 @@ def arrange(
 class Table(Lines):
     """A table whose cursor stays on the selected row when rows are added or reordered.
 
-    The `key` function returns a unique identifier for a row.
-
     There is one exception, which keeps new rows visible. If new rows push the selected row out of view and the user has
-    not moved the cursor yet, the cursor returns to the top.
+    not moved the cursor yet (`is_moved`), the cursor returns to the top.
+
+    A *row* is one of the objects passed to `show`, such as a run, and the `key` function returns its unique identifier.
+    A *line* is what the screen shows. Rows and lines are the same unless a subclass overrides `arrange_rows`.
     """
 
     BINDINGS = [
         Binding("o", "sort", "sort by the next column", show=False),
-        Binding("O", "turn_round", "reverse the sort order", show=False),
+        Binding("O", "reverse_order", "reverse the sort order", show=False),
     ]
     can_be_sorted = True
 
@@ -132,9 +133,9 @@ class Table(Lines):
     @property
     def row(self) -> Any | None:
         """The selected row, if any."""
-        return self.page_of(self._lines[self.cursor]) if self.cursor < len(self._lines) else None
+        return self.row_of(self._lines[self.cursor]) if self.cursor < len(self._lines) else None
 
-    def page_of(self, line: Any) -> Any | None:
+    def row_of(self, line: Any) -> Any | None:
         """Return the data row that a line from `arrange_rows` displays.
 
         Return None for a line that has no row, such as a line of a graph that holds only edges.
@@ -198,7 +199,7 @@ class Table(Lines):
         return sorted(ordered, key=column.is_last) if column.is_last else ordered
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        if action == "turn_round":
+        if action == "reverse_order":
             return bool(self._sort_column)
         return action != "sort" or self.can_be_sorted
 
@@ -212,7 +213,7 @@ class Table(Lines):
         index = titles.index(self._sort_column) + 1 if self._sort_column in titles else 0
         self._sort(*((titles[index], shown[index].is_right) if index < len(shown) else ("", False)))
 
-    def action_turn_round(self) -> None:
+    def action_reverse_order(self) -> None:
         self._sort(self._sort_column, not self._is_descending)
 
     def _sort(self, title: str, is_descending: bool) -> None:
@@ -227,10 +228,10 @@ class Table(Lines):
         now_ms = self._now_ms()
         top = self.scroll_offset.y
         count = max(MEASURED_COUNT, self.size.height)
-        seen = [page for line in self._lines[top : top + count] if (page := self.page_of(line)) is not None]
+        sample = [row for line in self._lines[top : top + count] if (row := self.row_of(line)) is not None]
         for column in self.columns:
-            if column.most and seen:
-                widths = [terminal.width(column.text(page, now_ms)) for page in seen]
+            if column.most and sample:
+                widths = [terminal.width(column.text(row, now_ms)) for row in sample]
                 is_hidden = column.is_optional and not any(widths[: self.size.height or None])
                 width, known = 0 if is_hidden else max(widths), self._content_widths.get(column.title, -1)
                 if width > known or (is_hidden and known):
@@ -241,8 +242,8 @@ class Table(Lines):
     def _restore_selection(self, key: object) -> None:
         if self.row is not None and self._key(self.row) == key:
             return
-        pages = map(self.page_of, self._lines)
-        self.cursor = next((y for y, row in enumerate(pages) if row is not None and self._key(row) == key), self.cursor)
+        rows = map(self.row_of, self._lines)
+        self.cursor = next((y for y, row in enumerate(rows) if row is not None and self._key(row) == key), self.cursor)
 
     def forget(self) -> None:
         """Clear the table while new rows are loading."""

@@ -45,20 +45,21 @@ class RemoteStream:
 
 
 class RemoteProcess(RemoteStream):
-    """A command on a worker. `other_version` is as in `Worker`."""
+    """A command on a worker. `other_version` is the worker's version of ffd, or "" if it equals the daemon's."""
 
     def __init__(self, link: Link, other_version: str) -> None:
         super().__init__(link)
-        self._version = other_version
+        self._other_version = other_version
 
     async def read(self) -> Output:
         try:
             message = await self.receive()
         except MonitorStopped:
-            if not self._version:
+            if not self._other_version:
                 raise
             raise Refusal(  # The worker starts `exec_monitor` by a path that the new version may not have.
-                f"cannot run a command in this task: its worker runs ffd {self._version}, which has been uninstalled",
+                f"cannot run a command in this task: its worker runs ffd {self._other_version}, "
+                "which has been uninstalled",
                 code="unsupported",
                 hint="use `ffd logs` or `ffd cp`; the task keeps running, and new attempts are not affected",
             ) from None
@@ -93,7 +94,7 @@ async def serve_stream(link: Link, runtime: LocalRuntime, request: Open) -> None
 
 
 async def _relay(link: Link, target: Process | Connection, process: Process | None) -> None:
-    link.send(Data())
+    link.send(Data())  # An empty message tells the daemon that the stream is open.
     sender = asyncio.create_task(_send_output(link, target))
     try:
         with suppress(OSError):
