@@ -371,5 +371,5 @@ def _activity(term: LoadedTerm, attempt: AttemptId, logged_at_ms: int) -> Activi
 
 async def with_history(term: LoadedTerm, workflow: int, task: str, pages: list[ItemPage]) -> list[ItemPage]:
     """Add the list of attempts to each task instance in `pages`. This may read the workflow's entire event log."""
-    histories = await term.reads.histories.read(workflow, task, range(pages[0].item, pages[-1].item + 1))
+    histories = await term.reads.histories.read_page(workflow, task, range(pages[0].item, pages[-1].item + 1))
     return [histories.added_to(page) for page in pages]

@@ -10,12 +10,15 @@ import msgspec
 from ffd.core.model import AttemptId
 from ffd.daemon.queries.publisher import LAST
 from ffd.daemon.write_path.commits import Commits
+from ffd.host.config.limits import PAGE_COUNT
 from ffd.plugins.interfaces.optional import search_event_log
 from ffd.plugins.ports import WorkflowHistory
 from ffd.views.attempts import Histories, ItemLogs, LoggedAttempt
 
 MAX_FOLLOWED_ITEMS = 256
 ENTRIES_COUNT = 1_000  # of one read
+READ_AHEAD_COUNT = 10 * PAGE_COUNT  # items
+MAX_LISTINGS = 4
 
 
 class AttemptHistories:
@@ -23,12 +26,16 @@ class AttemptHistories:
 
     A web page asks for the same item every few seconds. The history of a single item is therefore kept, and a later
     request reads only the events since then.
+
+    A client that lists all items asks for full pages. The histories of the next pages are therefore built in the same
+    pass over the event log, and kept until the listing ends.
     """
 
     def __init__(self, store: WorkflowHistory, commits: Commits) -> None:
         self._store = store
         self._commits = commits
         self._followed: OrderedDict[tuple[int, str, range], _Cursor] = OrderedDict()
+        self._listings: OrderedDict[tuple[int, str, int], _Cursor] = OrderedDict()  # by the next page's first item
 
     async def read(self, workflow: int, task: str, items: range) -> Histories:
         key = workflow, task, items
@@ -37,8 +44,26 @@ class AttemptHistories:
             self._followed[key] = cursor
             if len(self._followed) > MAX_FOLLOWED_ITEMS:
                 self._followed.popitem(last=False)
+        return await self._catch_up(workflow, cursor)
+
+    async def read_page(self, workflow: int, task: str, items: range) -> Histories:
+        """Return histories that include those of one page of a list of items."""
+        is_full = len(items) == PAGE_COUNT
+        cursor = self._listings.pop((workflow, task, items.start), None)
+        if cursor is None or items.stop > cursor.histories.items.stop:
+            if not is_full:
+                return await self.read(workflow, task, items)
+            cursor = _Cursor(Histories(task, range(items.start, items.start + READ_AHEAD_COUNT)))
+        if is_full and items.stop < cursor.histories.items.stop:
+            self._listings[workflow, task, items.stop] = cursor
+            if len(self._listings) > MAX_LISTINGS:
+                self._listings.popitem(last=False)
+        return await self._catch_up(workflow, cursor)
+
+    async def _catch_up(self, workflow: int, cursor: _Cursor) -> Histories:
+        """Add the events since the cursor's position to its histories, and return them."""
         async with cursor.lock:
-            markers = _markers(workflow, task, items)
+            markers = _markers(workflow, cursor.histories.task, cursor.histories.items)
             searched = (self._commits.durable, LAST)
             while entries := await search_event_log(self._store, cursor.position, workflow, ENTRIES_COUNT, markers):
                 for entry in entries:
