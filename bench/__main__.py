@@ -6,6 +6,7 @@ import importlib
 import sys
 
 BENCHES = (
+    "features",  # Many features against their bare operations, small and large. `features only=tags` runs one case.
     "chain",  # Throughput and start latency for 200 /bin/true tasks in sequence. `chain 3` repeats 3 times.
     "fanout",  # 1 -> 1000 -> 1 real processes, 4 at a time. Like `chain`, it includes Ray and HyperQueue.
     "python_tasks",  # Tasks with `code`, `metrics` or `call`, and Metaflow. `python_tasks 10 1 20` is smaller.

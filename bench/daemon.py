@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
@@ -30,6 +31,7 @@ class Daemon:
         self.state = state
         self.address = f"unix:{state}/bench.sock"
         self.args = args
+        self.project = ""  # The project of `client`.
         self.module = "ffd.cli.main"
         self.executable = ""  # The `ffd` command of another release, to run in place of `module`.
         self.process: subprocess.Popen[bytes] | None = None
@@ -60,7 +62,7 @@ class Daemon:
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[Client]:
-        async with await Client.connect(self.address) as client:
+        async with await Client.connect(self.address, project=self.project) as client:
             yield client
 
     def kill(self) -> None:
@@ -84,8 +86,12 @@ class Daemon:
 
     def cpu_s(self) -> float:
         assert self.process is not None
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return own_cpu_s(self.process.pid)
+
+
+def own_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process without its children. Unlike /proc, this does not round it to 10 ms."""
+    return time.clock_gettime(~pid << 3 | 2)  # the clock ID that clock_getcpuclockid(3) returns
 
 
 def scratch() -> tempfile.TemporaryDirectory[str]:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from bench.daemon import own_cpu_s
 from bench.table import verdict
 from ffd.plugins._runtime.local.stops import descendants
 
@@ -52,7 +53,7 @@ def process_cpu_s(pid: int) -> float:
     """Return the CPU time of a process and the children that it has reaped. Linux rounds the latter to 10 ms."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        own_s = time.clock_gettime(~pid << 3 | 2)  # the clock ID that clock_getcpuclockid(3) returns
+        own_s = own_cpu_s(pid)
     except OSError:
         return 0.0  # The process was reaped, so its parent accounts for it.
     return own_s + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
