@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 FOLDER_ENTRIES_COUNT = 45
-# docs/reference/stability.md says why each of these paths stays.
+# contributing/changes.md says why each of these paths stays.
 UNDERSCORED = {"ffd._portable", "ffd._runner", "ffd.plugins._runtime", "ffd.sdk._authoring", "ffd.sdk._execute"}
 MODULES = {
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
