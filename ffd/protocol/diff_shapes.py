@@ -20,8 +20,8 @@ class Difference(msgspec.Struct, frozen=True):
     """One thing that differs between two runs. It need not be the reason why their results differ.
 
     Attributes:
-        kind: `param`, `definition`, `file`, `package`, `image`, `input`, `attempts` or `gpu`. A later release may add
-            kinds.
+        kind: `param`, `definition`, `file`, `package`, `image`, `input`, `attempts` or `gpu`, and for what ffd
+            cannot compare also `variable`. A later release may add kinds.
         name: What differs, such as a parameter's name or a file's path.
         a: The value in the first run, as text for display. It is empty if the run has none, or if `patch` shows it.
         b: The same for the second run.

@@ -52,7 +52,8 @@ def fsck(
     state. It then checks that the blob store has the logs, archived runs, code and artifacts that the database
     refers to. Nothing is modified.
 
-    The daemon can keep running. The exit code is 1 if any errors are found.
+    Pass the daemon's settings file, because the replay needs its limits. The daemon can keep running. The exit code is
+    1 if any errors are found.
     """
     session.flags["state"] = state or ""
     overrides = {key: value for key, value in (("state_dir", state), ("store", store)) if value}

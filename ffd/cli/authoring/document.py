@@ -191,7 +191,8 @@ def graph(file: str) -> int:
 def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> int:
     """Show a resolved workflow file and its resource needs.
 
-    If a daemon is running, also check whether the workflow fits on its nodes. To see what an edit would rerun, use
+    If a daemon is running, also check whether the workflow fits on its nodes. That check ignores quotas, GPU memory,
+    disk, RDMA and the nodes that an autoscaler or Slurm can add. To see what an edit would rerun, use
     `ffd retry RUN --with FILE --dry-run`.
 
     Text output omits fields that have their default value. Use -o json or -o yaml to include them. Pass - as FILE to

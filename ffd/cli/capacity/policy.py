@@ -45,7 +45,8 @@ def export(session: Session, file: str, force: bool) -> None:
     """Write the daemon's policy to FILE, or print it.
 
     The workflows of the schedules are written to the directory `schedules` beside FILE. A schedule that cannot be
-    exported is marked `keep`, as are all schedules without FILE.
+    exported is marked `keep`, as are all schedules without FILE. A tenant without schedules gets no `schedules` key,
+    so add `schedules: {}` to forbid any.
     """
     from ffd.cli.policy.export import export_policy
 

@@ -39,6 +39,9 @@ def cp(
     directory to create the copy in. If a file changes while it is read, its copy gets the suffix .incomplete and the
     command fails. A colleague's run needs the `exec` permission.
 
+    A copy is not a snapshot of one moment. It has at most 500,000 entries, and leaves out a pod's tokens and the
+    daemon's own files. After `ffd run`, the command also works without a daemon, and then writes no audit entry.
+
     \b
       ffd cp llm.3/train:out/model.bin .
       ffd cp 'sweep/train[1]#2:logs' logs-2

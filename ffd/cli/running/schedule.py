@@ -101,6 +101,11 @@ def set_(
 
     The workflow file, its parameters and its code are stored now. Later edits have no effect until you set the schedule
     again. A command takes the options of `ffd submit`, such as --gpus.
+
+    If --cron restricts both the day of the month and the day of the week, a day needs to match only one of them, unless
+    either field starts with `*`. So "0 0 1 * 1" runs on the 1st and on every Monday.
+
+    With --on, a success starts nothing if its run is deleted first, or if an input's artifact or tag is missing.
     """
     from ffd.cli.running.local_inputs import with_local_inputs
     from ffd.client.client import Submission, with_snapshot
