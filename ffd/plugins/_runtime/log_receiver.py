@@ -1,4 +1,7 @@
-"""Store the logs that replicas send in batches (`ffd.plugins.interfaces.log_batches`), and set their pace.
+"""Store the logs that pods' sidecars send in batches (`interfaces.log_batches`), and tell each when to send again.
+
+For each replica, the runtime calls `expect`, and then `receive` with each batch. After the exit, it calls
+`wait_until_closed` and `finish`. A *gap* is output that the sidecar could not keep, and a *note* is a line from ffd.
 
 A stored log is the replica's output, with a marker in place of each gap. Its size therefore tells how much has arrived,
 and nothing else is written for a batch. Only a gap, a note or the end of the log changes `<replica>.position`. For
@@ -91,7 +94,7 @@ class LogReceiver:
         self._space = LogSpace(root, log_bytes)
         self._disk = Disk(is_shared)
         self._logs: dict[Key, OpenLog] = {}
-        self._backlog_until_s = 0.0  # The monotonic time at which the backlog's bytes so far are paid for.
+        self._backlog_until_s = 0.0  # The monotonic time from which `BACKLOG_BYTES_PER_S` allows more bytes.
 
     def __contains__(self, key: Key) -> bool:
         return key in self._logs

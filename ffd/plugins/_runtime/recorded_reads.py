@@ -1,4 +1,9 @@
-"""Set up the recording of a cached task's reads (`ffd.host.read_recorder`), and collect them when a replica ends."""
+"""Set up the recording of a cached task's reads (`ffd.host.read_recorder`), and collect them when a replica ends.
+
+A cached result is reused only while the files that its task read are unchanged. `recorder_settings` configures the
+recorder before the launch. The recorder logs to `<prefix>.reads`, and `with_reads` adds that log to the exit report.
+Each entry of the log is (kind, path, value). For a read, the value is the file's *version*, which shows a later change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Build the `sitecustomize` modules for `ffd stack`, for recording a task's reads and for its submitted text.
+"""Build the `sitecustomize` modules through which ffd's three hooks start in a task's Python processes.
+
+One hook answers `ffd stack`, one records the files that a cached task reads, and one gives Python the text that edited
+source files had at submission.
 
 Python imports the first `sitecustomize` on its path when it starts. These call
 `ffd._portable.stack_signal.register`, `ffd.host.read_recorder.start` and `ffd.host.submitted.hook.start`. Each then

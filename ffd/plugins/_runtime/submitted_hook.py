@@ -1,4 +1,8 @@
-"""Set up a replica's hook for submitted text (`ffd.host.submitted.hook`), and read its journal at the exit.
+"""Make a task run its source files as they were at submission, and check at its exit whether it did.
+
+A task in the user's directory may start after its files were edited. A *hook* in each Python process
+(`ffd.host.submitted.hook`) then supplies the submitted text. `set_up_hook` configures it before the launch. The daemon
+and the hook append (kind, path) entries to the replica's *journal*, which `with_journal` evaluates:
 
 | The journal shows                                                 | A replica that exits with 0                   |
 |-------------------------------------------------------------------|-----------------------------------------------|
@@ -30,7 +34,7 @@ from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.recorded_reads import encode_settings
 
 SUFFIX = ".submitted"
-# The entries that the journal starts with. The daemon found these edits at the launch.
+# The entries that the journal starts with, for the edits that the daemon found at the launch (see `Submitted`).
 NAMED, IMPORTED, OTHER = "named", "imported", "other"
 CACHED = "cached"  # The task has `cache`.
 BRANCHES = "branches"  # Its shell code may skip a command.

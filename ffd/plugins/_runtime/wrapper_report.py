@@ -1,5 +1,7 @@
 """Turn the wrappers' records (`ffd._portable.report_lines`) into a replica's artifacts, metrics, warnings and failure.
 
+The task wrapper and the shell wrapper append these *records*, which are typed lines, to the replica's $FFD_OUTPUT.
+
 Every runtime reads a replica's output file through `exit_report.parse_outputs`, which calls `parse_artifacts`.
 """
 

@@ -1,6 +1,7 @@
-"""Delete the directories of deleted runs from the checkpoint claim and the run claim (`kubernetes.clean_claims`).
+"""Delete the directories of deleted runs from the volume claims for checkpoints and $FFD_RUN_DIR.
 
-A claim may also hold other data, even in a directory whose name is a run's ID. Only the names that ffd creates go:
+With `kubernetes.clean_claims`, a helper pod does this for each claim. A claim may also hold other data, even in a
+directory whose name is a run's ID. The pod therefore deletes only the names that ffd creates:
 
     17/run                        deleted from the run claim
     17/train.0.checkpoint         deleted from the checkpoint claim, as are the suffixes `.2`, `-kept` and `.2-kept`

@@ -1,4 +1,7 @@
-"""Translate a path in a task's pod to a path on a volume claim, for messages. `pod_volumes` creates these mounts."""
+"""Translate a path in a task's pod to a path on a volume claim, for messages. `pod_volumes` creates these mounts.
+
+*Kept checkpoints* are those that `checkpoint.each` keeps for other tasks to read.
+"""
 
 from __future__ import annotations
 

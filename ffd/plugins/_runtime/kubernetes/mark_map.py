@@ -1,4 +1,6 @@
-"""The cluster's mark (see `plugins.interfaces.marks`), which is the ConfigMap `NAME-mark`.
+"""Keep the database's *mark* in the ConfigMap `NAME-mark`, so that the daemon notices a restore from a backup.
+
+A mark says how far the database has come (see `plugins.interfaces.marks`). `removed_pods` uses another entry.
 
 Pods are deleted when they end, but their directories on volume claims stay, so the pods alone cannot reveal a restore.
 """

@@ -1,4 +1,4 @@
-"""Classify a pod as waiting, running or ended, and explain why.
+"""Classify a pod as waiting, running or ended, and explain why. Start with `classify_pod`.
 
 The tables map Kubernetes reasons to ffd's failure categories (the values of `retry.causes`) and to human-readable
 messages. This module performs no I/O. Timeouts and error handling are in `runtime`.

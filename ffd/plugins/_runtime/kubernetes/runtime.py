@@ -2,6 +2,9 @@
 
     created -> gang complete -> gate removed -> running -> exited -> log collected -> reported -> deleted
 
+A scheduling *gate* keeps each pod of a gang unscheduled until all of them exist. `launch` creates the pods and removes
+the gates. Each change of a pod arrives in `_on_pod`, and `_advance` takes the next step. `forget` deletes the pods.
+
 A finalizer keeps the pod object until its exit is committed, even if a user deletes the pod. The next daemon can
 therefore recover the status after a crash, and a stopped pod cannot be created again. If a replica is stopped before
 its pod exists, the runtime creates a tombstone pod that has the same name and never starts.

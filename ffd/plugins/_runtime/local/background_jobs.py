@@ -1,4 +1,4 @@
-"""Raise a doubt if a successful replica leaves work running in the background, which the supervisor then kills.
+"""Warn with a doubt if a successful replica leaves work running in the background, which the supervisor then kills.
 
     nohup python train.py &        the script ends at once, and no model is saved: a doubt
     tensorboard --logdir . &       a helper that is meant to end with the script: no doubt

@@ -1,6 +1,6 @@
 """Run a replica's command in its `image`, through Apptainer. All paths are the same inside as on the host.
 
-    mask_secrets ── apptainer exec IMAGE ── task wrapper ── artifact wrapper ── program
+    mask_secrets ── apptainer exec IMAGE ── task wrapper ── shell wrapper ── program
 
 The task's variables override the image's, which override the inherited ones. Only the container knows the image's
 values, so `PATH: /opt/bin:$PATH` is completed by a shell inside, which then becomes the command:

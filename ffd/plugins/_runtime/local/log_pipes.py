@@ -5,11 +5,13 @@
 A program may reopen its output by name, as `echo text > /dev/stderr` does. That would truncate a file, but has no
 effect on a pipe. The supervisor outlives the daemon, so the copying continues while no daemon is running. It masks task
 tokens on the way, because a program such as `env` prints them, and reading a log must give no right to write. It
-also thins progress bars.
+also *thins* progress bars, which means that it drops most of their redraws.
 
 After `exec > >(tee train.log)`, a script's output passes through a filter, which the script does not wait for. Killing
 the leftover processes at once would lose the last lines, so a filter first gets `FILTER_WAIT_S` to finish. A job
 that was only just forked may not have connected its pipe yet, so it is checked again every `RECHECK_S`.
+
+`LogPipes` copies the output, and `FilterWaits` postpones a replica's exit for its filters.
 
 The supervisor and `mask_secrets` import this module, which may therefore import only the standard library, `masker` and
 `progress_bars`.

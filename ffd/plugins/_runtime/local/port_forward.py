@@ -1,4 +1,4 @@
-"""Connect to a port on which a local replica listens.
+"""Connect to a port on which a local replica listens, for `ffd port-forward`.
 
 Local replicas share the machine's network, and the daemon trusts loopback connections from its own user. A forwarded
 connection must therefore reach only the replica, and never the daemon or another service. Every socket that listens on
@@ -81,6 +81,7 @@ def _listeners(port: int) -> dict[str, str]:
     for table in ("tcp", "tcp6"):
         with suppress(FileNotFoundError), open(f"/proc/net/{table}", encoding="ascii") as file:
             for fields in map(str.split, file):
+                # Field 1 is the local address, 3 the state, and 9 the socket's inode.
                 if fields[3] == LISTEN and fields[1].endswith(f":{port:04X}"):
                     raw = bytes.fromhex(fields[1].partition(":")[0])  # 32-bit words in the machine's byte order
                     words = struct.unpack(f">{len(raw) // 4}I", raw)

@@ -1,4 +1,6 @@
-"""Keep the import shim from hiding the default that a task's script file gives to PYTHONPATH.
+"""Decide whether ffd may set a task's PYTHONPATH, which could override a default in the task's own scripts.
+
+ffd adds the directory of its import *shim* (`sdk_loader`) to PYTHONPATH, so that `import ffd` works in every task.
 
 A script applies its default only if the variable is unset. So the task gets no shim, or the default along with it:
 

@@ -1,4 +1,4 @@
-"""The shell functions of the artifact wrapper (see `artifacts`). They must work in dash, bash and BusyBox.
+"""The shell functions of the shell wrapper (see `artifacts`). They must work in dash, bash and BusyBox.
 
 The wrapper defines `ffd_pause`, `kept`, `records_of` and `fingerprint`, because they depend on the task and runtime.
 A variable that is set before the program starts needs the prefix `ffd_`, or it could overwrite one of the task's.

@@ -1,4 +1,8 @@
-"""The shell wrapper that verifies a task's input artifacts before it starts, and registers its own when it succeeds.
+"""Build the shell wrapper, which verifies a task's input artifacts first, and registers its own after a success.
+
+To *register* an artifact is to report its size, checksum and path. A *checksum record* saves a checksum together with a
+*fingerprint*, a cheap summary of file metadata, so that an unchanged artifact is not read again. `wrap_with_artifacts`
+assembles the script from the shell functions in `artifact_shell` and `artifact_history`.
 
     FFD_ARTIFACT_model=out/model.bin                      in the launch request's environment
     FFD_ARTIFACT_model=/data/out/model.bin                in the program's environment

@@ -1,4 +1,7 @@
-"""The shell wrapper's wait for the program's output filters. `ffd._runner.processes` describes the rule."""
+"""Load the shell code that waits for output filters, such as `tee` in `exec > >(tee log)`, to finish their files.
+
+The shell wrapper runs it before it registers artifacts. `ffd._runner.processes` describes the rule.
+"""
 
 from ffd._portable.shell_files import load_shell
 

@@ -1,4 +1,7 @@
-"""Shell commands that warn of files in `Launch.upstream_run_dirs` (see `core.workflow.files.upstream_run_dirs`)."""
+"""Build the shell commands that warn if upstream tasks left files in another $FFD_RUN_DIR than this task's.
+
+Each copy of a sub-workflow has its own run directory. `core.workflow.files.upstream_run_dirs` chooses which to check.
+"""
 
 from __future__ import annotations
 

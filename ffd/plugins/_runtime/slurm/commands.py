@@ -1,4 +1,8 @@
-"""Run Slurm's commands, and parse their output. No accounting and no REST service is needed."""
+"""Run Slurm's commands, and parse their output. No accounting and no REST service is needed.
+
+The patterns below classify Slurm's refusals and its reasons for keeping a job pending. `pool_health` and `allocations`
+use them to decide what to request instead.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,7 @@ from ffd.plugins._runtime.slurm.temporary_dirs import USER_TMPDIR
 TIMEOUT_S = 60.0
 MAX_MESSAGE_CHARS = 400
 ACTIVE_STATES = ("PENDING", "CONFIGURING", "RUNNING", "SUSPENDED", "STOPPED", "RESIZING", "SIGNALING", "COMPLETING")
+# Errors that mean Slurm did not answer, so that the command may succeed later.
 _OUTAGE = re.compile(
     r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode|[Rr]ate limit"
     r"|Message (send|receive) failure|missing socket|Protocol authentication"

@@ -1,5 +1,7 @@
 """The process that srun starts on each node. It runs the worker, and makes sure that no task outlives it.
 
+The *lease* is the worker's permission to run tasks. It is a file in the job's directory (see `layout`).
+
     python -m ffd.plugins._runtime.slurm.guard JOB_DIRECTORY LOST_AFTER_MS
 
 A replica must never run beside its replacement. The daemon therefore deletes a silent worker's lease file, and then
@@ -27,7 +29,7 @@ from contextlib import suppress
 
 from ffd.plugins._runtime.slurm import layout
 
-SET_CHILD_SUBREAPER = 36
+SET_CHILD_SUBREAPER = 36  # the prctl option that makes a process adopt its orphaned descendants
 CHECKS_PER_LEASE = 6
 VALID_SHARE = 0.8  # of `lost_after_ms`; the rest is for killing the tasks
 KILL_INTERVAL_S = 0.02
@@ -74,7 +76,7 @@ def kill_descendants() -> None:
     while True:
         for name in filter(str.isdecimal, os.listdir("/proc")):
             with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
-                if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():
+                if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():  # the parent's PID
                     os.kill(int(name), signal.SIGKILL)
         try:
             if not os.waitpid(-1, os.WNOHANG)[0]:
@@ -91,7 +93,7 @@ def main(job_dir: str, lost_after_ms: str) -> int:
         os.write(2, f"{host}: cannot create a directory in /tmp: {error.strerror}\n".encode())
         mark_ended(job_dir, host, "")
         return 1
-    ours, theirs = socket.socketpair()
+    ours, theirs = socket.socketpair()  # The worker sends a byte at each heartbeat, and the guard at SIGTERM.
     adopt_orphans()
     if not os.fork():
         ours.close()

@@ -1,4 +1,4 @@
-"""What the daemon knows about one Slurm job."""
+"""The daemon's record of one Slurm allocation and its workers. `allocations` updates it, and defines the terms."""
 
 from __future__ import annotations
 

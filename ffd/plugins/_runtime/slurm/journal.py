@@ -1,4 +1,6 @@
-"""A small dictionary that survives its process, as an append-only file of changes.
+"""Keep a dictionary by replica in an append-only file, so that it survives its process.
+
+The daemon saves each replica's worker in such a journal (`replicas`), and a worker saves its replicas' exits.
 
 Each line is a replica and its value, or nil to remove it, as MessagePack in Base64. An incomplete line is skipped.
 The file is rewritten once most of its lines are outdated.

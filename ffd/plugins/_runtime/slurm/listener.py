@@ -1,4 +1,8 @@
-"""Accept the connections of workers, and keep track of which workers are alive."""
+"""Accept the connections of workers, and keep track of which workers are alive.
+
+The runtime calls `open`, and then runs `send_heartbeats` and `watch_workers` in the background. A connection's first
+message says what it is for (see `protocol`). Reports about replicas go to the worker's `inbox`, which `replicas` reads.
+"""
 
 from __future__ import annotations
 
@@ -137,6 +141,7 @@ class Listener:
                 link.close()
 
     async def _serve_worker(self, link: Link, hello: protocol.Hello) -> None:
+        """Handle a worker's main connection until it is lost or replaced. Tell an unwanted worker to quit."""
         job = self._allocations.jobs.get(hello.token)
         if job is not None and hello.host not in job.workers and not job.is_cancelled:
             self._add(job, hello.host, hello)

@@ -1,6 +1,10 @@
-"""The local runtime as a worker uses it: for some ranks of a gang, with the tasks' files on the shared file system.
+"""Adapt the local runtime for a Slurm worker, which runs only those ranks of a gang that are placed on its node.
 
-The supervisor's socket and the replicas' records stay in a directory of the node, because they rely on locks.
+The tasks' files are on the shared file system. The process supervisor's socket and the replicas' status records stay in
+a directory of the node, because they rely on locks.
+
+The worker calls `describe_node` at its start, and creates a `NodeRuntime` once the daemon has sent its settings. For
+each launch, it calls `check_gpus` and then `start_ranks`. The other classes replace parts of the local runtime.
 """
 
 from __future__ import annotations

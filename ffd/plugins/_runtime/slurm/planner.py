@@ -14,6 +14,15 @@ not started, and then gets new ones. With nodes of 8 GPUs and 32 CPUs:
     4 replicas x 8      a pending job, 1 node    4 nodes, and the other job is cancelled
 
 A gang never waits for two jobs, because the first would be idle or released by the time the second starts.
+
+Terms:
+
+* A *group* (`BatchWaiting`) is all pending gangs with the same request. To *claim* a job is to count on it for a group,
+  which keeps it from being cancelled.
+* A pool's *kind* identifies one kind of node. Its *room* is how many more nodes ffd may request, which can be a
+  fraction.
+* A *bin* is the list of replicas that share one node. *Spare* replicas are those that fit on idle nodes.
+* A *substitute* is a node with another GPU model than the pool's.
 """
 
 from __future__ import annotations
@@ -125,7 +134,8 @@ def plan(
     """Plan for `demand`. `pools` has the pools that accept new jobs, by kind, and `free_jobs` may be submitted."""
     result, refusals = Plan({name for waiting in demand for name in waiting.held_nodes}), refusals or Refusals()
     reserve_count = (free_jobs + len(held)) // 10  # the last jobs are for groups that have none
-    full: set[tuple[str, bool]] = set()  # later groups must not take the room that an earlier one needs
+    # The (kind, uses GPUs) pairs without room. Later groups must not take the room that an earlier one needs.
+    full: set[tuple[str, bool]] = set()
     for waiting in demand:
         pool, key = pools.get(waiting.node_kind), key_of(waiting)
         most = max_gpus_count(pool.offer, waiting.resources, waiting.gang) if pool else math.inf

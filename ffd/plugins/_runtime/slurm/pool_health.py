@@ -11,6 +11,10 @@ a worker does not start                 its host is excluded for EXCLUDE_S
 CUDA stops working on a host            the same, or until it works; the host counts like a job that ran nothing
 sbatch refuses the pool's options       the pool pauses, for twice as long each time
 three jobs in a row run nothing         the same
+
+`allocations` reports these events through the `on_*` methods, and plans with `usable_pools` and `refusals`. A *pool* is
+a set of nodes that ffd requests with the same options (`pools`). A paused pool gets no new jobs. An *optimistic* job is
+a large one that ffd replaces with a smaller one unless Slurm starts it at once.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Derive the pools from the settings and the nodes that sinfo lists.
+"""Derive the pools, which are the sets of identical nodes that ffd can request, from the settings and sinfo.
 
-A pool of the settings, or else a partition, gives one `Pool` for each kind of node in it, the most common kind first.
+Each `[[slurm.pools]]` table gives one `Pool` for each kind of node in it, the most common kind first. Without such
+tables, each partition does. GRES is Slurm's term for a generic resource, such as a GPU.
 """
 
 from __future__ import annotations
@@ -107,7 +108,7 @@ def pools_of(settings: SlurmSettings, nodes: Sequence[SlurmNode]) -> list[Pool]:
 
 
 def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> list[Pool]:
-    kinds: dict[tuple[str, int, int, int], list[SlurmNode]] = defaultdict(list)
+    kinds: dict[tuple[str, int, int, int], list[SlurmNode]] = defaultdict(list)  # by (GPU type, GPUs, CPUs, MiB)
     for node in members:
         whole_gpus = [(gres_type, count) for gres_type, count in node.gpus if not _MIG.search(gres_type)]
         for gres_type, count in whole_gpus or [("", 0)]:

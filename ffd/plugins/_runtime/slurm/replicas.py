@@ -3,6 +3,10 @@
 A replica's worker is saved in a journal on the daemon's disk before the worker hears of it. A restarted daemon thus
 knows whom to ask, and never takes a replica for lost while its worker may be alive. A replica that was stopped before
 it had a worker is saved as `NOWHERE`, so that it cannot start later.
+
+The runtime calls `recover` once, and then `launch`, `stop` and `forget` for the core. One call of `follow` for each
+worker handles what that worker says. A `Key` is (attempt, rank). To *interrupt* an attempt is to stop it because one of
+its allocations ends.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
 from ffd.plugins.ports import Credentials, Found
 
 NOWHERE = ""
-WHOLE_LOG = 1 << 62
+WHOLE_LOG = 1 << 62  # more than any log's size
 LOG_READ_S = 120.0  # for one part of a log; a file system that hangs must not hold back the exit
 NEVER_STARTED = "the replica was stopped before it started"
 
@@ -63,7 +67,7 @@ class Replicas:
     ) -> None:
         self._preparations = preparations
         self._runs_dir, self._workers, self._logs, self._report = runs_dir, workers, logs, report
-        self._places = Journal(str(Path(own_dir, "replicas")), str)
+        self._places = Journal(str(Path(own_dir, "replicas")), str)  # the name of each replica's worker
         self._ranks: dict[AttemptId, set[int]] = defaultdict(set)  # an index of `_places`
         self._exits: dict[Key, ReplicaExited] = {}
         self._starts: dict[Key, protocol.Start] = {}  # until the worker confirms them

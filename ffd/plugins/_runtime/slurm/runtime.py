@@ -5,6 +5,9 @@ preparations  pulls images before their tasks queue
 listener      serves the workers' connections
 replicas      sends launches and stops to the workers, and reports what they say
 scripts       submits and follows the jobs of `sbatch` tasks
+
+The daemon calls `set_store` first, and then `list`, which creates the `Parts` and finds the jobs of earlier daemons.
+After that, `demand` says which gangs wait for nodes, and `watch` reports new nodes and the replicas' status.
 """
 
 from __future__ import annotations
@@ -71,7 +74,7 @@ class Parts(NamedTuple):
 
 
 class SlurmMarks(MarkFile):
-    """The local runtime's mark, so that a restore is noticed whichever of the two a database uses."""
+    """The file that reveals a restored database. The local runtime uses the same file, so either one notices."""
 
     def __init__(self, root: str, attempts: Callable[[], Sequence[AttemptId]]) -> None:
         super().__init__(root)

@@ -1,4 +1,7 @@
-"""Find out whether a task left its checkpoint directory unchanged. Such a task is requeued without end."""
+"""Find out whether a task has saved no checkpoint during an allocation, so that the worker can warn about it.
+
+A task with `checkpoint` is requeued at each time limit. If it never saves, it starts from the beginning every time.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
-"""The worker on an allocated node: it connects to the daemon, and runs replicas with the local runtime.
+"""Run replicas on one allocated Slurm node with the local runtime, as the daemon directs. This process is the *worker*.
 
-A worker can run without a daemon. It saves each exit in its journal before it reports it, and stops its tasks by itself
-before the allocation ends:
+Its parent, the *guard* (`guard`), calls `main`. The guard kills the tasks if the worker dies or loses its *lease*, a
+file that the daemon deletes once the worker has been silent for too long. `Worker._handle` dispatches the daemon's
+messages (see `protocol`), `_report` sends the replicas' status, and `_keep_time` watches the time limit.
+
+A worker can run without a daemon. It saves each exit in a journal file before it reports it, and *interrupts* its tasks
+by itself before the allocation ends:
 
     event                               the task has `checkpoint`      it has not
     SIGTERM (preemption or scancel)     preempted                      preempted

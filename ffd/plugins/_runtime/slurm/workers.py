@@ -1,5 +1,9 @@
 """The daemon's view of its workers: their connections, their leases and the nodes that they provide.
 
+A *worker* is ffd's process on one node of a Slurm job. Its *lease* is a file that permits it to run tasks. The daemon
+*revokes* the lease of a silent worker by deleting that file, and *releases* a worker that it no longer needs. An ended
+worker is *settled* once the exits of all its replicas have been reported. `listener` calls `Worker.check` regularly.
+
     connected ⇄ silent ──► revoked ──► ended
         │          └─────────────────────▲     the guard has written `.ended`, or Slurm has killed the job
         └──► released ───────────────────┘

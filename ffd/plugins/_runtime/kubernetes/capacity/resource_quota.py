@@ -13,6 +13,9 @@ Single pods do not join the line, because they cannot hold part of what they nee
 What a pod costs is taken from its rejection, because the cluster may add containers and default requests. The pods of
 each gang role cost something else, so the roles that were rejected are created first in the next try. Either the whole
 gang then fits, or another role is rejected and its cost becomes known.
+
+`pod_creator` calls `QuotaLine.check_turn`, creates the pods in `batches`, and calls `record_rejection` if the quota
+refuses one. `leave` ends a gang's wait.
 """
 
 from __future__ import annotations

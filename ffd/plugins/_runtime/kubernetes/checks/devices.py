@@ -1,4 +1,7 @@
-"""The findings of `ffd doctor` about devices. Any GPU that ffd cannot see or cannot request gives a warning."""
+"""The findings of `ffd doctor` about devices. Any GPU that ffd cannot see or cannot request gives a warning.
+
+DRA is Kubernetes' Dynamic Resource Allocation, and a ComputeDomain lets a gang use NVLink between nodes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Build and create the ResourceClaimTemplates from which Kubernetes makes each pod's claims.
+"""Build and create the ResourceClaimTemplates from which Kubernetes makes each pod's claims for GPUs and NICs.
 
 Kubernetes creates a claim for each pod and deletes it when the pod ends, so ffd has nothing to clean up. A template is
 named after a hash of its content, and all pods in a namespace with the same request share it.

@@ -1,4 +1,4 @@
-"""Check a gang's claims against the namespace's ResourceQuotas before its pods are created.
+"""Check a gang's device claims (ResourceClaims) against the namespace's ResourceQuotas before its pods are created.
 
 Kubernetes charges a claim when it creates the claim, which is after it has accepted the pod. Without this check, two
 gangs could each get claims for half of their pods and wait for each other.

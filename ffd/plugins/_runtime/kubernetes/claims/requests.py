@@ -1,4 +1,4 @@
-"""Request each pod's devices in the form that its node needs.
+"""Request each pod's GPUs and NICs in the form that its node needs: from a device plugin, or as DRA claims.
 
 `pod_spec` requests GPUs and NICs under the resource names in the settings. Before a gang's pods are created, `prepare`
 plans their claims and creates the templates. `apply` then rewrites each pod:
@@ -7,6 +7,9 @@ plans their claims and creates the templates. `apply` then rewrites each pod:
     NVIDIA's device plugin       (no change)
     AMD's device plugin          limits: {amd.com/gpu: 2}
     a DRA driver                 claims: [{name: ffd-gpus-0}]
+
+DRA is Kubernetes' Dynamic Resource Allocation. A *plan* lists one pod's ResourceClaims, and the PCIe *roots* from which
+to take its devices (see `devices.alignment`). A *channel* is a claim for NVLink between nodes (see `compute_domains`).
 
 A plan is kept until its claims are allocated, so that later plans leave it its share of the quota and its PCIe roots.
 The roots are also in an annotation of the pod, for the daemon that takes over before the pod is scheduled.

@@ -1,4 +1,4 @@
-"""Encode a ConfigMap in Kubernetes' protobuf format.
+"""Encode the SDK's ConfigMap in Kubernetes' protobuf format, to keep the request small.
 
 In JSON, binary data grows by a third, which would bring the SDK close to the 1 MiB that many proxies allow a request.
 The field numbers are those of Kubernetes' `generated.proto` files, and never change.
@@ -22,7 +22,7 @@ def encode_config_map(manifest: Mapping[str, Any]) -> bytes:
         _field(1, _field(1, metadata["name"].encode()) + _map(11, metadata["labels"], str.encode)),
         _map(2, manifest["data"], str.encode),
         _map(3, manifest["binaryData"], base64.b64decode),
-        _varint(4 << 3 | _VARINT) + _varint(manifest["immutable"]),
+        _varint(4 << 3 | _VARINT) + _varint(manifest["immutable"]),  # field 4; 1 to 3 are metadata, data and binaryData
     ]
     type_meta = _field(1, b"v1") + _field(2, b"ConfigMap")
     return MAGIC + _field(1, type_meta) + _field(2, b"".join(config_map))

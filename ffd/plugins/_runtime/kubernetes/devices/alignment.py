@@ -41,7 +41,7 @@ def choose_roots(
                 for root, size in free.items()
                 if chosen[root] < size
             ]
-            chosen[min(costs)[-1]] += 1
+            chosen[min(costs)[-1]] += 1  # the root with the lowest cost
     return gpus, nics
 
 

@@ -9,6 +9,9 @@ The rest of the inventory knows GPUs by `kubernetes.gpu_resource` and by labels,
     4 DRA devices with `rdma`                        rdma/hca: 4
 
 If a device plugin and a DRA driver offer a node's GPUs or NICs, the device plugin is used.
+
+A *DRA device* is one that a driver for Dynamic Resource Allocation lists in a ResourceSlice. `Catalog.devices_of` sorts
+a node's DRA devices into `Group`s, and `Catalog.translate` takes that result.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from ffd.plugins._runtime.kubernetes.devices.objects import PCIE_ROOT, Device, D
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import MIG
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
+# The devices that let a node use NVLink with other nodes (see `claims.compute_domains`).
 CHANNELS = DeviceKind(
     driver="compute-domain.nvidia.com",
     device_class="compute-domain-default-channel.nvidia.com",

@@ -1,4 +1,4 @@
-"""Structs for decoding the objects of the DRA API. Only the fields that ffd reads are declared."""
+"""Structs for decoding the objects of Dynamic Resource Allocation (DRA), with only the fields that ffd reads."""
 
 from __future__ import annotations
 

@@ -16,6 +16,8 @@ An outage has no sharp beginning or end:
   the time in which no node was ready.
 
 Dedicated control plane nodes are not counted, because they stay ready when the other nodes cannot reach them.
+
+A *suspect* is a node that has stopped being ready, but is not lost yet. `nodes` passes each node's change to `update`.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Keep the pods of replicas that count as ended but may still run, and close their nodes meanwhile.
 
+`stuck_pods` calls `hold` for a pod that cannot be killed, or whose node is lost. A *closed* node gets no new tasks.
+
 Only a pod's status can show that its processes have gone, so a *held* pod keeps its finalizer. The next daemon
 therefore finds it, and closes its node before it places any task. The hold ends:
 

@@ -7,6 +7,9 @@ Both exit with an error, possibly before the gang's other pods run. The differen
 
 A rank is late if it starts after the other rank has exited, and more than `SKEW_S` after that rank started. Only the
 ranks of one gang role are compared: another role may take much longer to start, because it has another image.
+
+`pod_exits` calls `LateStarts.blame` before it reports a failed or stopped replica. A replica's `verdict` is a launch
+failure that is reported in place of its pod's own status.
 """
 
 from __future__ import annotations

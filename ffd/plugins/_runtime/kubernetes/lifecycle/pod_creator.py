@@ -1,4 +1,16 @@
-"""Create the pods of an attempt, and the tombstone pods that keep stopped replicas from starting."""
+"""Create the pods of an attempt, and the tombstone pods that keep stopped replicas from starting.
+
+`PodCreator.create` takes these steps, and can be repeated after an error:
+
+1. Plan the pods' device claims (`claims.requests`).
+2. For a gang, check that it is its turn to use the namespace's ResourceQuota (`capacity.resource_quota`).
+3. If the gang needs its own Service or a ConfigMap of its hosts, create the pod that *owns* them, and then those
+   objects (`gang_services`, `host_maps`).
+4. Create the other pods.
+
+To *withdraw* a gang is to delete its unstarted pods without reporting their end, so that they can be created again. A
+*tombstone* never runs, and only occupies the replica's pod name.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Report the end of a replica, once its log is complete.
+"""Report the end of a replica to the core, once its log is complete. The runtime calls `PodExits.finalize`.
 
 The order of the exits decides the result of a gang with roles, but pods are finalized in any order: after a daemon
 restart, or while a long log is being collected. Each exit in such a gang is therefore reported after the earlier ones:

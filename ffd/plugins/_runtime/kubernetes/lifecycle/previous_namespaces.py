@@ -1,5 +1,7 @@
 """Keep watching the pods that were created before `kubernetes.namespace` was changed.
 
+A *rule* is one value of that setting: a namespace's name, or a pattern with `{tenant}`.
+
 Two places list the values that the setting has had, such as `ml-{tenant}`. The database reaches every head node (see
 `optional.RemembersLocations`). The file `namespaces` in the log directory survives a restore of the database, and is
 all that earlier versions wrote. A new leader removes an entry if no pods remain in its namespaces. If ffd lacks

@@ -1,8 +1,9 @@
-"""Remember the nodes whose held pods were removed before they had exited (see `held_pods`).
+"""Remember the nodes from which ffd removed a pod that may still be running (see `held_pods`).
 
 Kubernetes never reports such a pod's exit, so the node keeps its problem until it is rebooted or deleted, or an
 operator labels it as checked. A stuck pod keeps the node closed. A pod that was only lost does not, because a healthy
-kubelet kills it when the node returns. The mark's ConfigMap tells the next daemon about both.
+kubelet kills it when the node returns. The ConfigMap of `mark_map` tells the next daemon about both.
+A *stuck* pod could not be killed, and a *closed* node gets no new tasks.
 """
 
 from __future__ import annotations

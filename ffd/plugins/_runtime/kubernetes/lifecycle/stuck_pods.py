@@ -1,9 +1,10 @@
-"""End the replicas whose exits no kubelet reports: those that are stuck (see `_runtime.stuck`), or lost with a node.
+"""End the replicas whose exits no kubelet reports: those that are *stuck* after SIGKILL, or *lost* with their node.
 
     deleted ── misses its deadline ──► stuck (label `ffd/stuck`)
     running ── its node is lost ──► lost (label `ffd/lost`) ── the node returns, but reports no exit ──► stuck
 
-`held_pods` keeps both kinds of pods, and the labels tell the next daemon about them.
+`held_pods` *holds* both kinds of pods, so that they are not removed, and the labels tell the next daemon about them.
+The runtime calls `update_deadline` at each change of a pod, and `lose` when its node is lost. See `_runtime.stuck` too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Link a relative `checkpoint.path` in a pod to $FFD_CHECKPOINT_DIR, which is on the checkpoint claim.
 
-If the task has a wrapper, that creates the link (`ffd._portable.checkpoint_dir`). Otherwise the image may have no
-Python, so a shell does. A `command` that needs no shell for anything else gets no link, because its image may have no
-shell.
+A program that saves to `ckpt/` thus keeps its checkpoints after its pod is deleted.
+
+If the task has the task wrapper, that creates the link (`ffd._portable.checkpoint_dir`). Otherwise a shell does. A
+`command` that needs no shell for anything else gets no link, because its image may have no shell.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Build the command of a task's container: the program, and the shells and wrappers around it."""
+"""Build the command of a task's container: the program, and the shells and wrappers around it.
+
+Each layer is added only if the task needs it, starting from the right:
+
+    task wrapper -> setup script -> shell wrapper -> launcher -> program
+
+`container_command` builds all layers but the first, which `staged_command` adds. The *setup script* writes the task's
+`files` and puts the SDK on PYTHONPATH. The *shell wrapper* verifies and registers artifacts. The *task wrapper* stages
+code and inputs (see `_runtime.staging`).
+"""
 
 from __future__ import annotations
 

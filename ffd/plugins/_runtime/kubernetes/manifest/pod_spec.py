@@ -50,6 +50,7 @@ from ffd.plugins._runtime.launch import Unstartable, has_substitution
 from ffd.plugins.support import tenant_policy
 from ffd.plugins.support.python_envs import PythonSettings
 
+# Two labels (kubernetes.name and the run's ID), and two annotations (the replica's key and the run's handle).
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
 PLACEHOLDER = "ffd/placeholder"  # Labels the pods that request nodes from an autoscaler. The value is kubernetes.name.

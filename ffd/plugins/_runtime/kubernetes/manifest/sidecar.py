@@ -1,5 +1,9 @@
 """Add ffd's sidecar to a pod manifest, and its share to a task's resource request (`kubernetes.sidecar_image`).
 
+The *sidecar* is a second container, which sends the task's log to the daemon. In the task's container, the *relay* runs
+the command, masks its secrets and copies its output to files, the *spool*. The sidecar's *share* is the CPU, memory and
+disk that it requests. `with_sidecar_share` runs at submission, and `attach` when a pod is built.
+
     /ffd/sidecar/python   the interpreter of the relay and the task wrapper, copied from the sidecar's image
     /ffd/sidecar-log      the spool, which the relay writes and the sidecar reads (see `ffd._runner.sidecar`)
 

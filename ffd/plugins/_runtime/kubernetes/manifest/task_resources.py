@@ -5,7 +5,8 @@ This happens once, when a workflow is submitted. For example, with `cpus_per_gpu
     in the workflow file     gpus: 8
     stored and scheduled     8 GPUs and 96 CPUs, on a node that can mount the claim `runs`
 
-Two kinds of requirement become node labels that exist only in ffd's inventory (see `derived_labels`).
+The need for a node without GPUs, or with a template's `resources`, becomes a node label that exists only in ffd's
+inventory (see `derived_labels`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Read the log that the kubelet keeps of a task's container, for the cases in which the sidecar is not heard.
+"""Read the log that the kubelet keeps of a task's container, as a fallback for the log that ffd's sidecar sends.
+
+`pod_logs` completes a log with `read_tail` and `continuation`, and `silence_check` calls `last_printed_ms`.
 
 The kubelet reports some errors as the text of a successful response. Each request therefore asks for timestamps, which
 only real lines have.

@@ -1,5 +1,7 @@
 """Receive each pod's log from its sidecar, and complete it when the pod ends.
 
+The runtime calls `follow` when a replica has started, `receive` with each batch, and `finish` at its end.
+
 The end of a log comes from the first of these that has it:
 
 1. the sidecar's last batch;

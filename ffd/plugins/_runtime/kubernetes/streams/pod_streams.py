@@ -1,6 +1,8 @@
-"""Run commands in a pod and connect to its ports, over the API server's WebSockets.
+"""Run commands in a pod, connect to its ports and read its files, for `ffd exec`, `ffd port-forward` and `ffd cp`.
 
-The first byte of each message names its channel. `exec_shell` explains why a command needs two connections.
+All three use the API server's WebSockets, where the first byte of each message names its channel. A command needs two
+connections (see `exec_shell`). One runs it, and prints an *end marker* with its exit code. The other, the *guard*,
+kills its processes afterwards.
 """
 
 from __future__ import annotations

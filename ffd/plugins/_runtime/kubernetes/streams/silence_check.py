@@ -1,11 +1,14 @@
-"""Check that the daemon can hear a gang's pods, before their silence stops the gang.
+"""Keep a timeout for silence from stopping a gang whose output merely cannot reach the daemon.
+
+Before such a stop, the daemon asks when the pods were last active (`active_at_ms`):
 
     This pod                               Another node's pod   This pod was last active
     its sidecar answers                    anything             when it says
     unheard                                unheard, or none     now
     unheard                                answers              now, but for at most `MAX_UNHEARD_MS`
 
-A pod is unheard while its sidecar is overdue. Output that its kubelet shows still counts after the limit.
+A pod is *unheard* while the next log batch from its sidecar is overdue. It is *excused* while it counts as active for
+that reason. Output that its kubelet shows still counts after the limit.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Decide when to probe CUDA. A probe wakes the GPUs and can take seconds, so an idle, healthy machine gets none.
 
+A *probe* starts CUDA in a child process, and `cuda_health` judges its answer. NVML is NVIDIA's management library.
+
     event                                              probe
     a GPU task is about to start                       the task waits for it
     the same, just after another started or ended      in the background, if the last answer is recent

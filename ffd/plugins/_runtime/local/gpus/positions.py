@@ -6,6 +6,10 @@ CUDA_VISIBLE_DEVICES has changed or a GPU has failed. Each replica's devices are
     list before   running on   detected now   list now
     a b c d       b (1)        b c d          c b d      b keeps position 1
     a b c d       d (3)        c d            c          d has no position 3, so it is left out until its replica ends
+
+`Hardware` passes the detected devices to `arrange`, and `watcher` passes NVML's answers to `update_health`. The runtime
+calls `save` before a replica starts and `after_exit` when it has ended. `node` describes the result for the scheduler,
+and `blame_gpus` turns a failure on an unusable GPU into a `gpu-error`.
 """
 
 from __future__ import annotations

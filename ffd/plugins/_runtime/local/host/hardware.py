@@ -1,4 +1,9 @@
-"""Detect this machine's hardware, and retry while nvidia-smi fails. A driver can take minutes to load after a boot."""
+"""Detect this machine's hardware, and retry while nvidia-smi fails. A driver can take minutes to load after a boot.
+
+The runtime calls `detect` for its inventory, and `check_before` at each launch. `Hardware` also owns the watchers of
+the GPUs (see the package `gpus`). The *order check* finds out whether CUDA numbers the GPUs as nvidia-smi does. If it
+does not, tasks get UUIDs in CUDA_VISIBLE_DEVICES.
+"""
 
 from __future__ import annotations
 

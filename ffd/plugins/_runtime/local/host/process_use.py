@@ -1,7 +1,10 @@
-"""Measure the CPU time and RAM of all replicas' processes in one pass over Linux's /proc.
+"""Measure the CPU time and RAM of all replicas' processes in one pass over Linux's /proc, for `use_sampler`.
 
 A process belongs to a replica if it is in the replica's session, descends from one of its processes, or has its marker
 (`processes.MARK`). That includes torchrun's workers, which start their own sessions.
+
+In each pass, `ProcessScanner.scan` groups the processes by replica, and each replica's `ProcessMeter` measures its
+group.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ def _ancestors_mark(pid: int, found: Mapping[int, Process], owners: Mapping[int,
 def _read_stat(pid: int) -> Process | None:
     try:
         with open(f"{PROC}/{pid}/stat", "rb", buffering=0) as file:
-            fields = file.read(4096).rpartition(b")")[2].split()
+            fields = file.read(4096).rpartition(b")")[2].split()  # from the third field, after the name
         return Process(int(fields[1]), int(fields[3]), sum(map(int, fields[11:15])), int(fields[21]))
     except (OSError, ValueError, IndexError):
         return None

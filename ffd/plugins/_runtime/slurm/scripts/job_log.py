@@ -1,4 +1,4 @@
-"""Copy a job's output files to its task's log, with ffd's own notes in between."""
+"""Copy the output files of an `sbatch` task's job to the task's log, with ffd's own notes in between."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Prepare the arguments, the directory and the variables with which sbatch runs."""
+"""Prepare the arguments, the directory and the variables with which sbatch submits the script of an `sbatch` task."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def _metrics(launch: Launch, directory: str, variables: dict[str, str]) -> dict[
         return {}
     metrics = dict(launch.staging.metrics)
     if parts := list(metrics.get("tensorboard", ())):
-        for index in range(1, len(parts), 2):
+        for index in range(1, len(parts), 2):  # Literal text and names of variables alternate.
             if not variables.get(parts[index]):
                 raise Unstartable(f"${parts[index]} in `metrics.tensorboard` is not set when the job is submitted")
             parts[index] = variables[parts[index]]

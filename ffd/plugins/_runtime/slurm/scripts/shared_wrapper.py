@@ -1,7 +1,9 @@
 """The process that does the task wrapper's work for all `sbatch` tasks: it unpacks their code and reads their metrics.
 
-It is separate from the daemon because a user's `regex` can be arbitrarily slow. It saves nothing: its successor reads
-the files again, and those points replace the earlier ones.
+It is separate from the daemon because a user's `regex` can be arbitrarily slow. It saves nothing. After a restart, it
+reads the files again, and the new metric values replace the earlier ones.
+
+`wrapper_client` starts this process, and sends it one JSON request per line on stdin.
 """
 
 from __future__ import annotations
