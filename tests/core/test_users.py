@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 from typing import Any
+from unittest import mock
 
 import pytest
 from support import effort
@@ -15,6 +16,7 @@ from ffd.core.commands import SetQuota
 from ffd.core.pages import Explain
 from ffd.core.policy import Policy
 from ffd.core.reports import CheckpointFound
+from ffd.core.scheduler import cycle, queue_order
 from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.testing.builders import gpus, nodes, spec, submit, task
@@ -231,6 +233,51 @@ def test_user_preempts_for_no_more_gangs_than_the_limit_allows() -> None:
     start(cluster, "bob", items_count=8, priority=900)
     cluster.run(10 * MINUTE_MS)
     assert len(preempted(cluster)) == 2 and running_by_user(cluster) == {"ann": 6, "bob": 2}
+
+
+needs_plain_core = pytest.mark.skipif(not cycle.__file__.endswith(".py"), reason="compiled calls cannot be replaced")
+
+
+@needs_plain_core
+def test_users_at_their_limit_are_compared_a_fixed_number_of_times_for_each_start() -> None:
+    def comparisons_count(users_count: int) -> float:
+        cluster = Lab(users_count, is_checked=False)
+        limit_users(cluster, 1)
+        for user in range(users_count):
+            start(cluster, f"user{user}", items_count=3, run_ms=MINUTE_MS + user)
+        with mock.patch.object(queue_order, "_first_in_lanes", wraps=queue_order._first_in_lanes) as compare:
+            cluster.run(3 * MINUTE_MS // 2)
+        assert len(started(cluster)) == 2 * users_count
+        return compare.call_count / users_count
+
+    assert comparisons_count(40) <= 1.2 * comparisons_count(4)
+
+
+@needs_plain_core
+@effort.each_seed(range(4), fresh=100)
+def test_skipping_all_users_at_their_limit_at_once_starts_the_same_gangs(seed: int) -> None:
+    def admissions() -> list[ev.ItemAdmitted]:
+        rng = Random(seed)
+        cluster = Lab(rng.randint(2, 6), is_checked=False, aging_admissions_count=rng.choice((2, 100)))
+        limit_users(cluster, rng.choice((2, 4, 6)), rng.choice(("", "lab")))
+        for _ in range(40):
+            start(
+                cluster,
+                f"user{rng.randrange(6)}",
+                rng.choice((1, 1, 2, 4)),
+                items_count=rng.choice((0, 4)),
+                priority=rng.choice((500, 500, 700)),
+                project=rng.choice(("lab", "lab", "lab/x")),
+                run_ms=rng.randint(MINUTE_MS, HOUR_MS),
+                checkpoint=rng.choice((None, Checkpoint())),
+            )
+            cluster.run(rng.randint(1, 5 * MINUTE_MS))
+        cluster.run(100 * HOUR_MS)
+        return cluster.of(ev.ItemAdmitted)
+
+    with mock.patch.object(cycle, "lanes_at_user_limit", side_effect=lambda state, lane: [lane]) as skipped:
+        one_by_one = admissions()
+    assert skipped.called and admissions() == one_by_one
 
 
 @pytest.mark.parametrize("bound", ["borrow_max", "lend_max"])

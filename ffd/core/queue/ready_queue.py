@@ -170,6 +170,9 @@ class ReadyQueue:
         """List the lanes of a project, without those of its sub-projects."""
         return [lane for branch in self.branches.get(project, {}).values() for lane in branch.lanes.values()]
 
+    def lanes_of_user(self, project: str, user: str) -> list[Lane]:
+        return [branch.lanes[user] for branch in self.branches.get(project, {}).values() if user in branch.lanes]
+
     def has_several_users(self, project: str) -> bool:
         """Return whether more than one user has a lane in the project."""
         counts = self.projects.get(project)

@@ -87,7 +87,7 @@ from ffd.core.scheduler.reservation_slots import competing_reservations, has_fre
 from ffd.core.scheduler.resting import BRIEF_KINDS, rests_in_the_way
 from ffd.core.scheduler.retry_placement import drop_avoided_reservation, move_retry
 from ffd.core.scheduler.starvation import is_outranked, record_start, release_hold
-from ffd.core.scheduler.user_quota import is_limited_after_preempting
+from ffd.core.scheduler.user_quota import is_limited_after_preempting, lanes_at_user_limit
 from ffd.core.scheduler.victim_rules import best_claims, weakens_claims
 from ffd.core.state.apply import State
 from ffd.core.state.avoiding_gangs import separate_avoiding
@@ -563,7 +563,8 @@ class Cycle:
         """
         is_at_user_limit = isinstance(reason, QuotaBlock) and reason.resource == GPUS_PER_USER
         if is_at_user_limit or reason == LANE_HELD_BACK:  # Other lanes of its kind may fare better.
-            self._state.ready_queue.held_lanes[candidate.lane] = self._held_back_at()
+            lanes = lanes_at_user_limit(self._state, candidate.lane) if is_at_user_limit else [candidate.lane]
+            self._state.ready_queue.held_lanes.update(dict.fromkeys(lanes, self._held_back_at()))
             return None
         if isinstance(reason, QuotaBlock):
             are_similar_gangs_skipped = close(self._state, candidate.lane, reason)  # skips all under this quota

@@ -54,6 +54,23 @@ def is_limited_after_preempting(state: State, lane: Lane, entry: Entry) -> bool:
     return user_quota_block(state, lane, entry, lane.kind.shape.sizes()[-1], will_preempt=True) is not None
 
 
+def lanes_at_user_limit(state: State, blocked: Lane) -> list[Lane]:
+    """List the lanes that a cycle can skip, once it has found the lane `blocked` at its user's limit.
+
+    These include all lanes of its kind and project whose users hold too many GPUs for one more gang. The cycle would
+    otherwise meet them one by one, and compare all waiting users each time.
+    """
+    lanes = [blocked]
+    if not state.policy.backfill:
+        return lanes  # The cycle ends here.
+    asked = blocked.kind.shape.asked["gpus"]
+    for level, limit in user_limits(blocked.branch.tenant):
+        for user, lane in blocked.branch.lanes.items():
+            if lane is not blocked and state.allocations.users.gpus_below(user, level, state.tenancy) + asked > limit:
+                lanes.append(lane)
+    return lanes
+
+
 def _promised_gpus(state: State, live: LiveWorkflow, level: Tenant, excluded: Lane | None) -> int:
     """Return the GPUs of the user's gangs below `level` that are recovering, or are preempting outside `excluded`."""
     promises = [(hold.live, hold.usage) for hold in state.ready_queue.recovery_holds.values()]
@@ -75,11 +92,11 @@ def _gpus_ahead(state: State, lane: Lane, entry: Entry) -> int:
         return 0  # The lanes mix users.
     preempting = [reservation.lane for reservation in state.reservations.values()]
     largest = 0
-    for other in state.ready_queue.lanes_of(lane.project):
+    for other in state.ready_queue.lanes_of_user(lane.project, lane.user):
         shape = other.kind.shape
         gpus = shape.asked.get("gpus", 0)
         is_promised = shape.owner is not None or other in preempting
-        if other is lane or other.user != lane.user or gpus <= largest or is_promised:
+        if other is lane or gpus <= largest or is_promised:
             continue
         head = other.head(state, None)
         if head is not None and head[1] < entry and can_ever_start(state, head[1]):
