@@ -46,6 +46,13 @@ def long_log(harness: Harness, size_mb: int) -> list[Result]:
     ]
 
 
+def progress_bar(harness: Harness, size_mb: int) -> list[Result]:
+    (tail,) = anyio.run(log_reads.progress_bar, harness.server, size_mb * MB)
+    log = max(harness.server.state.glob("runs/**/*.log"), key=lambda path: path.stat().st_size)
+    assert log.stat().st_size > 0.95 * size_mb * MB, "the bar was thinned"
+    return [Result(f"`logs --tail 20` of a {size_mb:,} MB bar", tail.cpu_s, "tail", shell_s(f"tail -n 20 {log}"))]
+
+
 def log_bytes(harness: Harness, size_mb: int) -> list[Result]:
     printed, searched = anyio.run(log_reads.throughput, harness.server, size_mb * MB)
     return [
@@ -80,6 +87,7 @@ CASES = (
     Case(one_log, 20_000, VIRTUAL),
     Case(log_search, 4_000, VIRTUAL),
     Case(long_log, 50),
+    Case(progress_bar, 37),
     Case(log_bytes, 300),
     Case(masking, 100),
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import anyio
+
 from bench.daemon import document
 from bench.features import bare
 from bench.features.harness import VIRTUAL, Case, Harness, Result, token_of
@@ -11,6 +13,7 @@ from ffd.protocol.shapes import Submission
 
 TASKS = {"t": {"run": "true"}}
 LOOKUPS_COUNT = 100
+POLL_S = 0.02
 USERS_COUNT = 200
 JOBS_COUNT = 10  # of each user
 
@@ -77,8 +80,26 @@ def fair_share(harness: Harness, count: int) -> list[Result]:
     ]
 
 
+def user_limit(harness: Harness, count: int) -> list[Result]:
+    """Run the jobs of `count` users who are each at their `gpus-per-user`, on a cluster with free GPUs."""
+    harness.ffd("quota", "set", harness.server.project, "gpus-per-user=1")
+    for user in range(count):
+        job = {"run": "train", "resources": {"gpus": 1}, "env": {"VIRTUAL_DURATION": "1h"}}
+        harness.submit([document(f"user-{user}", {"t": job})] * 2, token_of(user))
+
+    async def cancel_one_by_one(client: Client) -> None:
+        for user in range(count):
+            await client.cancel(f"user-{user}.1")
+            while (await client.items(f"user-{user}.2", "t"))[0].state != "running":
+                await anyio.sleep(POLL_S)
+
+    cpu_s = harness.cost_s(lambda: harness.call(cancel_one_by_one))
+    return [Result(f"a start for each of {count:,} users at their limit", cpu_s, "commit", bare.commits_s(2 * count))]
+
+
 CASES = (
     Case(tags, 1_000, VIRTUAL),
     Case(triggers, 500, VIRTUAL),
+    Case(user_limit, USERS_COUNT // 2, VIRTUAL, users_count=USERS_COUNT),
     Case(fair_share, USERS_COUNT, ("--runtime", "virtual", "--pretend", "1x1:H100"), users_count=USERS_COUNT),
 )
