@@ -1,4 +1,4 @@
-"""Select the tasks whose outputs stand for a run that declares no results."""
+"""Find a run's last tasks, whose outputs ffd shows and compares if the workflow declares no top-level `outputs`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recognize the variables that hold a key, and the secrets whose value comes with a submission.
+"""Recognize the environment variables that hold a credential (a *key*), so that ffd treats their values as secrets.
 
 `ffd run --env HF_TOKEN` writes `secrets: {HF_TOKEN: "@submitter"}`, and sends the value beside the file. No stored
 secret, secret file or Kubernetes Secret can have that name.
@@ -14,7 +14,7 @@ SUBMITTER: Final = "@submitter"
 KEY_SUFFIXES: Final = "TOKEN, KEY, SECRET, PASSWORD, URL or the like"  # for messages
 MIN_KEY_CHARS: Final = 6  # A shorter value cannot be masked.
 MIN_AMBIGUOUS_KEY_CHARS: Final = 16  # `SORT_KEY=timestamp` and `EOS_TOKEN=<|endoftext|>` are no keys.
-_KEY_NAME: Final = re.compile(
+_KEY_NAME: Final = re.compile(  # Group 1 has the endings that always mean a credential.
     r"(?:(API[_-]?KEY|SECRET|PASSWORD|PASSWD|PASSPHRASE)|TOKEN|KEY|_PAT|_PASS)[_-]?\d{0,3}\Z", re.IGNORECASE
 )
 # The value of a uv variable identifies a Python environment, so two submitters' values must not share one name.

@@ -1,4 +1,4 @@
-"""Name metrics, and find those that only repeat another one.
+"""Turn a metric's name into an output's name, and find the metrics that only repeat another, so that views omit them.
 
 The points in a numbered TensorBoard directory are reported twice, as `PPO_1/reward` and as `reward`. The first is
 redundant unless another directory, such as `PPO_2`, also feeds `reward`.

@@ -1,4 +1,7 @@
-"""Tell which trials of a sweep repeat one setting, such as those that differ only in their seed."""
+"""Group the trials of a sweep that differ only in a variable such as `seed`, so that rankings can average them.
+
+Such a variable is a *repetition*, and the values of a trial's other variables are its *setting*.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Give a task the awaited run's name, directory and outputs as variables, without letting them bypass its cache key."""
+"""Set the `FFD_AFTER*` variables, which tell a task about the run that its workflow waited for (`--after`).
+
+They hold that run's name, directory and outputs. A cached task gets them only if its definition mentions them, because
+only then does its cache key cover that run (see `cache_key`).
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ RUN_VARIABLE: Final = "FFD_AFTER"
 DIRECTORY_VARIABLE: Final = "FFD_AFTER_DIR"
 OUTPUTS_VARIABLE: Final = "FFD_AFTER_OUTPUTS"
 _EXPRESSION_NAMES: Final = ("run.after", "run.after_dir", "run.after_outputs")
-_WITHOUT_DEFAULT: Final = re.compile(r"\$FFD_AFTER_DIR\b|\$\{FFD_AFTER_DIR\}")
+_WITHOUT_DEFAULT: Final = re.compile(r"\$FFD_AFTER_DIR\b|\$\{FFD_AFTER_DIR\}")  # not ${FFD_AFTER_DIR:-x}
 
 
 def names_awaited_run(task: Task) -> bool:

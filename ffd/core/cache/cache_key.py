@@ -19,6 +19,9 @@ read different artifacts of other runs.
 
 Changing what this module hashes invalidates cached results. If the old results are known to be correct, keep them
 reachable through `TaskFingerprint.legacy`. `misses` names the same parts, to explain why two keys differ.
+
+`handlers.cache_lookup` calls `task_fingerprint` for the part that all items of a task share, and then `item_cache_key`.
+`with_inputs` extends that key for a program that reads its params through the SDK.
 """
 
 from __future__ import annotations
@@ -159,7 +162,7 @@ def item_cache_key(
     if not fingerprint.digest or spec.cache is None:
         return ""
     values = ExprContext(live, spec, item)
-    split: list[str] = []
+    split: list[str] = []  # the script's variables that the shell would split into words if they were not quoted
     try:
         if spec.cache.key:
             rendered: Any = [values.string(text) for text in spec.cache.key]

@@ -1,4 +1,4 @@
-"""Read a cached result's project and expiry, and the blobs that it keeps.
+"""Describe the rows of the result cache, for listing them and for deciding which stored artifacts (blobs) to keep.
 
 A result is stored with the `cache.ttl` of the task that produced it. After that time it no longer keeps its blobs. It
 stays in the cache, because a task with a longer `ttl` can still use it, and a hit checks that the blobs exist.

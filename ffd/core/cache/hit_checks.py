@@ -1,4 +1,7 @@
-"""Decide whether a result that has an item's key is still right, and which doubts a hit on it gets.
+"""Decide whether a cached result is still valid although inputs outside its cache key may have changed.
+
+`handlers.cache_lookup` stores `unkeyed_inputs` with each new result. When it finds a result, it asks `rerun_reason`
+whether to run the task anyway. If not, `hit_doubts` gives the hit's *doubts*: warnings that the result may be wrong.
 
 A result is stored with a digest of each known input that its key leaves out, and with the versions of the files that
 its task read and wrote (see `reads`). If one of them has changed, the task runs again. A hit gets a doubt instead if:

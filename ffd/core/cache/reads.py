@@ -1,4 +1,7 @@
-"""Decide which of a cached task's reads are recorded, and which of them are stored with its result.
+"""Track the files that a cached task reads, so that a later change to one of them is noticed at a cache hit.
+
+A *read* is a file's name with its version. This module decides which reads are recorded (`recording_of`), and which are
+stored with the task's result (`added_reads`). They travel through these fields:
 
     Launch.recording ─► ReplicaExited.reads ─► Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
 
@@ -21,7 +24,7 @@ from ffd.core.workflow.dag import Dag
 WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
 PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported
 WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
-RESULT_BYTES: Final = 96 << 10
+RESULT_BYTES: Final = 96 << 10  # the most that reads may add to one cached result
 CACHE_SHARE: Final = 8  # The reads of one fan-out fill at most this fraction of the cache, so that its results fit.
 COMPLETE_ITEMS_COUNT: Final = 3  # The first items are exempt, and so cover the files that all items read.
 

@@ -5,6 +5,9 @@ format 5 have no team, and are evicted first.
 
 Each result is stored as one row and outlives the workflow that produced it. `State` updates the cache, and
 `handlers.cache_lookup` reads it.
+
+Two indexes find a result without its key. A *series* is the results of one task in one directory (see `hit_checks`). A
+*slot* is the results of one item in all runs of a workflow (see `misses`).
 """
 
 from __future__ import annotations
@@ -130,6 +133,7 @@ class ResultCache:
         evicted = []
         while oldest and (excess_count > 0 or excess_bytes > 0):
             usage = sizes if excess_bytes > 0 else counts
+            # Choose a team: the nameless one first, then the largest user, then the one with the oldest result.
             victim = min([(name != "", -usage[name], number, name) for name, (_, number) in oldest.items()])[3]
             key = oldest.pop(victim)[0]
             if (following := next(remaining[victim], None)) is not None:

@@ -1,8 +1,8 @@
-"""Add the order of a selected dict's keys to the cache key of a task in a Python workflow.
+"""Make the order of a dict's keys part of the cache key, if a Python workflow's expression selects that dict.
 
-A cache key otherwise ignores that order. Releases before 0.7.0 gave a task `config["w"]` with sorted keys, so their
-result must not be reused for another order. They passed a whole `config` unchanged, so such a task keeps its key.
-If it gets another order, `hit_checks` rejects the result.
+For example, `config["w"]` selects a dict, but a whole `config` does not. A cache key otherwise ignores the order.
+Releases before 0.7.0 passed a selected dict with sorted keys, so their results must not be reused for another order.
+They passed a whole `config` unchanged, so its cache key stays, and `hit_checks` rejects a result with another order.
 """
 
 from __future__ import annotations

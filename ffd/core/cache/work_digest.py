@@ -1,4 +1,4 @@
-"""Identify an item's work across runs, so that a wrapper can tell finished work from an outdated artifact.
+"""Hash an item's work, so that a wrapper can tell an up-to-date artifact from one that other work left behind.
 
 `make data.csv` leaves its artifact untouched in a second run. That is right if the same work made the file. The digest
 has the form COMMAND.INPUTS:

@@ -10,10 +10,12 @@ ffd implements these functions itself:
 - `range(n)` returns [0, 1, ..., n - 1], for n from 0 to `limits.range_items`. `range(a, n)` starts at a.
 - `sum(list)` returns an int for ints and a float otherwise. `sum([])` is 0. A 64-bit overflow is an error.
 - `min(list)` and `max(list)` accept numbers or strings. An empty list is an error.
+- `argmin(list)` and `argmax(list)` return the index of the first minimum or maximum.
+- `text.replace(old, new)` replaces every occurrence of `old` in a string.
 - `avg(list)` always returns a float. An empty list is an error.
 - `size(x)` returns the length of a list, map or string as in CEL, but also accepts variables of any size.
 
-Each function takes one argument and is computed before the surrounding expression, so it cannot use a loop variable.
+Each function is computed before the surrounding expression, so it cannot use a loop variable.
 Its errors are raised only if the expression needs its result. `map` and `filter` accept only lists, because maps have
 no defined order.
 

@@ -2,6 +2,9 @@
 
 Evaluation is deterministic. Every failure becomes an `ExprError` with a user-facing message, including CEL error
 values, missing outputs, type mismatches and exceeded limits.
+
+A `Program` names its inputs by *slots*, which are placeholder variables such as `_i0` (see `program`). `evaluate` fills
+them with the workflow's values and the results of ffd's own functions, and then runs the CEL library.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ def evaluate(
             meter.take(len(data[call.slot]) if call.function == "replace" else 0)
         except ExprError as error:
             absent[call.slot] = error
-    if program.only_slot:
+    if program.only_slot:  # The expression is a single variable or call, so it needs no CEL.
         if program.only_slot in absent:
             raise absent[program.only_slot]
         return _check_result_type(program, _check_declared_type(program, data[program.only_slot]))

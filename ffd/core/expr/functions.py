@@ -1,7 +1,7 @@
-"""Python implementations of the expression functions `sum`, `min`, `max`, `argmin`, `argmax`, `avg`, `range`, `size`.
+"""Python implementations of the expression functions that ffd adds to CEL. `evaluate` calls them through `apply`.
 
-`size` is handled here only if its argument is a plain variable. Each function has a bounded cost and raises `ExprError`
-for invalid input.
+They are `sum`, `min`, `max`, `argmin`, `argmax`, `avg`, `range` and `replace`, and `size` if its argument is a plain
+variable. Each function has a bounded cost and raises `ExprError` for invalid input.
 """
 
 from __future__ import annotations

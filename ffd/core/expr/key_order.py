@@ -1,4 +1,6 @@
-"""Restore the order of dict keys, which the CEL library loses. Only Python workflows ask for this.
+"""Restore the order of dict keys in an expression's result, which the CEL library loses.
+
+Only Python workflows need this, because their functions can see the order of a dict argument.
 
 The expression is evaluated a second time, with a tag in each input dict. The tags show where each dict came from:
 

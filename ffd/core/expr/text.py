@@ -2,6 +2,8 @@
 
 A substituted value is never interpreted again as an expression or as shell code. `ffd.compiler.script` handles
 expressions in shell scripts.
+
+`Template.parts` alternates between literal text and expressions, so the odd indices are the expressions.
 """
 
 from __future__ import annotations

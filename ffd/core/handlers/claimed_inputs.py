@@ -4,8 +4,8 @@ An attempt *claims* a path to keep other attempts from overwriting it. The task 
 claims the path before the runtime expands variables such as `$HOME`, but registers the artifact under the expanded
 path. A task that reads the artifact needs both forms to detect a conflict:
 
-declared            claimed by the writer (see `path_claims`)    registered
-$HOME/m-${{ x }}    $HOME/m-3                                    /home/me/m-3
+    declared            claimed by the writer (see `path_claims`)    registered
+    $HOME/m-${{ x }}    $HOME/m-3                                    /home/me/m-3
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Raise doubts about a run's results (see `workflow.doubts`)."""
+"""Raise doubts, which are warnings that a run's result may be wrong (see `workflow.doubts`).
+
+Other handlers call `raise_doubt` or a `raise_for_` variant. `doubt_found` and `warning_found` handle reports from
+outside the core. A task *accepts* a kind of doubt by listing it in `accept_doubts`, and then never gets it.
+"""
 
 from __future__ import annotations
 

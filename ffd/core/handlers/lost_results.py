@@ -1,4 +1,8 @@
-"""Fail a task whose program succeeded, but whose result is not whole.
+"""Fail a task whose program succeeded, but whose result is incomplete.
+
+`report_handlers` and `completion` check three cases: an output could not be stored (`lost_output_cause`), a job script
+left its work to another Slurm job (`unfollowed_job_cause`), or no trial of a sweep has a score (`empty_ranking_cause`).
+Runs from before 0.12.0 lack `Spec.keeps_values`, and fail in none of these cases.
 
 The failure's kind is `output`, which is never retried automatically, because the program has done its work. The
 attempt's stored artifacts stay with its item, as after `store_on_failure`.

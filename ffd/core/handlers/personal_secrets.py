@@ -1,4 +1,7 @@
-"""Record which personal secrets a run uses, before a task gets them. The cache keys of its tasks depend on that."""
+"""Record which of its submitter's own (personal) secrets a run uses, before a task gets them.
+
+The cache key of a task with such a secret includes the submitter, so that other users do not get its result.
+"""
 
 from __future__ import annotations
 

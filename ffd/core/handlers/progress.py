@@ -2,6 +2,9 @@
 
 *Progress* is evidence that a program works, such as a new checkpoint. It affects how long a failing gang is retried
 and keeps its nodes. Checkpoints count only for tasks that have the `checkpoint` field.
+
+`checkpoint_found` and `checkpoint_saved` record the checkpoints of an active attempt, and `note_hang` records when it
+ceased to work. After a failure, `completion` calls `assess_attempt`, which sums this up for the retry.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A gang's *suspect* is a node that was the first to fail in two attempts, with no progress in between. The gang tries to
 replace that node (see `workflow.avoided_nodes`). *Progress* is evidence that the program works, such as a checkpoint.
+
+After a failure, `completion` asks `is_free_retry` and `has_failed_on_other_model` whether the retry counts toward the
+limit, and calls `start_recovery`. `ffd restart` calls `hold_for_restart` before it stops the gang. `core.step` calls
+`review_recoveries` to end and plan the holds, and `update_after` when a scheduler decision affects them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Handle `ReportSchedule`. Schedules are records that the core does not see, so it only publishes an event."""
+"""Handle `ReportSchedule`, with which the daemon says that a schedule was paused, omitted a run or was taken over.
+
+The daemon keeps the schedules outside the core's state, so this only emits an event for publication.
+"""
 
 from __future__ import annotations
 

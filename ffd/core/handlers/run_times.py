@@ -1,4 +1,4 @@
-"""Keep an attempt's duration right through an outage or a step of the wall clock.
+"""Keep an attempt's duration right if the daemon was down when it ended, or if the wall clock jumps (is *stepped*).
 
 An attempt ends when its last replica exits, not when the leader learns of that. For example:
 

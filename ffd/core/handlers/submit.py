@@ -1,6 +1,9 @@
 """Handle the `Submit` command: check the idempotency key and limits, then assign a workflow ID and run number.
 
 `completion.start_workflow` then starts the first tasks.
+
+The API and other handlers also use the checks of a submission in advance: `check_fit`, `preview_fit`,
+`cluster_warnings` and `preview_budget` change nothing.
 """
 
 from __future__ import annotations

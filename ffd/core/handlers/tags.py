@@ -1,6 +1,8 @@
 """Add, move and remove tags (`ffd set lm.7 tag=prod`). A tag names one run of a workflow in its project.
 
 A run's row has its tags, which keep it from expiring. `daemon.backend.tags` finds the run that has a tag now.
+
+That run is `command.holder`. Both runs may have finished, so they are loaded for the change and then unloaded.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Hand out the values of a task's work queue, and fail an attempt that exits before they are done (invariant S32).
+"""Hand out the values of a task's work queue (`ffd.work_queue`), which the task's items share as its *workers*.
+
+`value_requested` answers a worker's request for its next value. When an attempt ends, `worker_outcome` fails it if
+values are left undone (invariant S32). The core knows a value only by its *position* in the sorted list of values (see
+`workflow.work_queue.owners`).
 
 A request names the value that its worker has done, and the worker moves on only if that is its current value. So a
 repeated or late request changes nothing. The daemon responds with the worker's current value.
@@ -54,7 +58,7 @@ def value_requested(context: StepContext, report: ValueRequested) -> None:
             context.emit(ev.WorkerFailed(report.attempt, report.error))
         elif worker.error == _reason_to_give_up(context, item):  # The worker adds its last exception, once.
             context.emit(ev.WorkerFailed(report.attempt, f"{worker.error}; {report.error}"))
-    elif not worker.call:
+    elif not worker.call:  # This is the attempt's first request.
         raise_for_item(context, live, report.attempt, joining_doubts(live, task, worker, report))
         context.emit(
             ev.WorkerJoined(

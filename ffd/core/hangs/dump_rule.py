@@ -1,4 +1,6 @@
-"""Find the awaited rank in the flight recorder dumps of one gang role.
+"""Find the rank that a hung gang waits for, from the dumps of PyTorch's flight recorder in one gang role.
+
+A dump says whether its rank waits in a collective operation, and gives that call's process group and sequence number.
 
     The dumps show that                                                  Verdict
     ranks called different operations under one group and number         `mismatch`, which blames no node

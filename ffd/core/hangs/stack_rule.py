@@ -1,4 +1,4 @@
-"""Find the awaited rank in the stacks of one gang role.
+"""Find the rank that a hung gang waits for (the *awaited* rank), from the Python stacks of one gang role.
 
 A rank *waits* if another replica has the same innermost frame, or if that frame is in PyTorch's communication code. If
 all other ranks are in one replica, that replica is awaited. Rank 0 counts only if it is the only such rank.

@@ -1,4 +1,8 @@
-"""The parts of a verdict that both rules share."""
+"""Build the *verdict* on a hung gang: a `Hang` that tells the user which rank the others were waiting for.
+
+`stack_rule` and `dump_rule` both use these functions. A *rank* is one process of the distributed program, and a replica
+can have several. Each gang role in `judged_replicas` is judged alone, and `only_verdict` combines the results.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from ffd.core.model import Hang
 from ffd.core.spec import Gang
 from ffd.core.text import some
 
-PLACE_CHARS: Final = 80
+PLACE_CHARS: Final = 80  # the longest text from a task that a verdict quotes, such as a place in its code
 
 
 def awaited(waited: str, ranks: Sequence[int], replica: int, node: str, finding: str, lead_rank: int = 0) -> Hang:

@@ -1,4 +1,7 @@
-"""A rate limit for searches for preemption victims."""
+"""Limit how often the scheduler searches for tasks to preempt, which is expensive (see `scheduler.preemption_budget`).
+
+The scheduler asks `allows` before a search and then calls `charge`. It can `refund` a search that led to a preemption.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class SearchRate:
     """
 
     def __init__(self) -> None:
-        self._full_at_ms = 0
+        self._full_at_ms = 0  # when the bucket will be full again
         self._searched_at_ms = -BACKLOG_INTERVAL_MS
 
     def allows(self, now_ms: int, *, has_backlog: bool = False) -> bool:

@@ -1,4 +1,7 @@
-"""Translate the GPU names in a request to the models that quotas count, e.g. `A100-80GB` to `A100`."""
+"""Translate the GPU names in a request to the models that quotas count, e.g. `A100-80GB` to `A100`.
+
+A *product* is the full name of a node's GPUs, such as `NVIDIA-A100-SXM4-80GB`. Several products can share one *model*.
+"""
 
 from __future__ import annotations
 

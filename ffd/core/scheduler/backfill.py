@@ -65,7 +65,7 @@ class Reservation(NamedTuple):
             they all run on the reserved nodes.
         made_at_count: How many gangs the scheduler had admitted when the reservation was created.
         victims: The attempts in `counts_on` that are being preempted for this gang.
-        lane: The per-project queue in which the gang waits. Set only for a preemption reservation.
+        lane: The queue of similar gangs in which the gang waits. Set only for a preemption reservation.
         late_nodes: The nodes on which tasks overran their estimates and postponed the start.
         also_kept: The earlier placements of a postponed reservation, as (places, counts_on). They stay reserved too.
         rules: The rule under which each of the `victims` is preempted (see `victim_rules`).

@@ -1,10 +1,13 @@
-"""Estimate how long a reservation's nodes stay blocked by the running attempts in its gang's way, the *blockers*.
+"""Estimate how long a waiting gang's reserved nodes stay busy with running attempts, which are its *blockers*.
+
+`guest_admission` uses the estimate to decide how long other gangs, the *guests*, may use the idle reserved nodes.
 
 Unlike a reservation's start time, the result is never unknown. A blocker that is overdue or has no estimate is expected
 to run for another quarter of its age. For example, a service that has run for eight hours should run for two more.
 
 Guests that the gang may stop are not blockers. Its other guests are, because one that overruns can keep it waiting for
-days. They are never *original* blockers, though. Otherwise one could justify the next, and the gang would starve.
+days. But they are not among the *original* blockers, by which ffd decides whether to admit another such guest.
+Otherwise one guest could justify the next, and the gang would starve.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ room for three more nodes, the demand in the example is one gang. The gang must 
 Gangs that would fit on hardware in a short rest wait for it. While starts are paced, one gang of each user counts.
 
 `daemon.execution.demand` passes the result to runtimes that can add nodes.
+
+`demand` has a branch for each kind of cluster: a batch system such as Slurm, an autoscaler with node pools, or neither.
+A *rest* keeps work off hardware with early errors, and *pacing* slows all starts during an outage (see `probes`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Test in a dry run whether a pending gang would fit after some running attempts had ended."""
+"""Test whether a pending gang would fit if some running attempts were preempted (evicted), without stopping any.
+
+The search for victims enters a `SimulatedEviction`, calls `end` and `undo` for the attempts that it tries, and asks
+`fits` after each change. `shape` is the pending gang's size and resource request. A `Victim` is a tuple that starts
+with the rule that allows its preemption and ends with its attempt's ID (see `victim_rules`).
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Keep a shape's reservation usable for its first gang when nodes expire or have a scheduled drain.
+"""Move a reservation off nodes that would expire or be drained before the gang that waits for them has finished.
 
-Gangs of one shape share a reservation, however long they run. For example, n0 is drained in six hours:
+Gangs with one resource request (shape) share a reservation, however long they run. Suppose that n0 is drained at 16:00:
 
     10:00  A 1-hour gang reserves n0.
     10:05  A 10-hour gang of the same shape moves ahead of it. The reservation moves to n1.

@@ -16,6 +16,9 @@ A guest without an estimate is not worth starting if the waiting gang has a star
 An estimate is only a mean, so the limit for a guest that cannot be stopped is much lower. With 1/16 instead of 1/32,
 a gang behind a five-day job waited a quarter longer. A gang whose run has a `timeout` or `timeout.queue` gets no such
 guests, because waiting for one could fail that run.
+
+The waiting gang is the guest's *host*. For a gang that is held back, `gang_admission` calls `GuestRules.hosts` to find
+the reservations in its way, and then `terms` to decide.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Let a gang that could preempt wait for an expected start instead.
+"""Let a gang that could preempt others wait instead, if it is expected to start soon anyway.
+
+The scheduling cycle asks `wait_until_ms` before it searches for victims, and `spare_until_ms` once it has found some.
 
 A gang has two deadlines, both counted from when it became entitled to preempt:
 

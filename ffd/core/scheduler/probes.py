@@ -12,6 +12,10 @@ the fewest errors. It never overtakes a run that could preempt it, or a run of t
 runs always run in order, so the later one may rely on the files of the earlier one.
 
 A probe respects quotas and all reservations. The other gangs keep their places in the queue.
+
+An *early error* is a failure soon after the start, and a *streak* is a series of them (see `cluster.streaks`). Handlers
+choose a probe's run with `request_probe`. The scheduling cycle then calls `Probes.next` before it tries the queue. A
+*lane* is one user's queue of similar gangs, a *shape* is their resource request, and a lower `entry` goes first.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The order is defined in `scheduler.queue_order`. Only a limited number of tenants and gangs are examined, so the result
 can be a lower bound. Gangs that can never start are not counted, because the scheduler passes over them.
+
+`ahead_of` computes the position, and `ahead_text` describes it. A *lane* is one user's queue of similar gangs, and a
+*branch* is a tenant's subtree of lanes. Within a project, gangs sort by *rank*, which is normally the negated priority,
+minus a *bonus* for waiting (aging). Ties go to the user with the lowest *turn* (see `user_order`).
 """
 
 from __future__ import annotations
@@ -181,7 +185,7 @@ def _ahead_in_project(state: State, lane: Lane, item: PendingItem) -> QueuePosit
     # Aging does not reorder a lane, so the gang is also behind everything that precedes an earlier gang of its lane.
     for earlier in lane.ahead((rank, queued_entry), None, MAX_GANGS_EXAMINED) if bonus else ():
         if bonus and earlier[ENTRY_RANK] == rank and state.is_eligible(earlier, lane):
-            just_behind = (*earlier[:ENTRY_READY_SINCE], 1 << 62, 0)
+            just_behind = (*earlier[:ENTRY_READY_SINCE], 1 << 62, 0)  # sorts directly after `earlier`
             urgency = max(urgency, (rank - bonus.of(earlier), just_behind))
     by_priority = by_order = by_aging = 0
     budget = MAX_GANGS_EXAMINED

@@ -1,4 +1,6 @@
-"""Choose the nodes of each recovery hold (see `recovery_holds`).
+"""Choose the nodes of each recovery hold, which a failed gang keeps until its retry starts (see `recovery_holds`).
+
+`plan_holds` is the entry point. It plans the gangs in order of precedence, so an earlier gang gets the better nodes.
 
 A gang keeps each node of its failed attempt that is still usable. For each missing node, it gets the best replacement
 with the same GPU model and, if the gang requires a topology, in the same domain:
@@ -45,7 +47,7 @@ class _RecoveringGang:
     """An item with a recovery hold, and the facts from which its hold is planned."""
 
     def __init__(self, state: State, key: QueueKey) -> None:
-        self.key = key
+        self.key = key  # (workflow ID, task index, item index)
         self.live = live = state.workflows[key[0]]
         name = live.dag.names[key[1]]
         self.task: Task = live.spec_of(name, key[2])

@@ -1,4 +1,7 @@
-"""Find the pending gang that will use a reservation."""
+"""Find the pending gang that will use a reservation, which sets nodes aside for a waiting gang (see `backfill`).
+
+A reservation belongs to a resource request (a *shape*) and not to one gang, so its owner depends on the queue order.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Find out which pending gangs wait for resting hardware, and which of them must not.
 
+A *rest* keeps new work off a node or GPU for a while, because tasks keep failing early there. It is `optional`, `short`
+or `long` (see `handlers.faults.early_errors`). A *shape* is a gang's resource request, and its *owner* is set for a
+recovering gang. A *lane* is one user's queue of similar gangs, and has an *entry* for each.
+
 A resting GPU counts as used, and a resting node as closed, so the rest of the scheduler needs no rule for them. A gang
 that does not fit ends the rests that are in its way if
 

@@ -10,6 +10,9 @@
 
 A *device* is a pair (node, GPU indices), in which an empty tuple means the whole node. The argument `number` is always
 the index of an item in its task.
+
+The scheduler looks for room inside `exclude_suspect`, which closes the hardware that the retry must wait to avoid. It
+then passes its proposal to `move_retry`, which applies the mere preferences.
 """
 
 from __future__ import annotations

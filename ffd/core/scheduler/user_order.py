@@ -10,6 +10,9 @@ start. Only the user's running work in that project counts. For example, Ann run
 
 Aging must not undo this, or Ann's sweep would outrank Bob's new job after a hundred starts. While several users have
 gangs of one priority, all those gangs therefore count only the points that the newest has gained.
+
+A *lane* is one user's queue of similar gangs, and a gang's *rank* is its negated priority. *Aging* gives a waiting gang
+priority *points* as other gangs of its project start.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from ffd.core.queue.groups import AgingBonus, Key, Lane
 from ffd.core.quota.fair_share import dominant_share_billionths
 from ffd.core.state.apply import State
 
-TURN_SHARE: Final = 0
+TURN_SHARE: Final = 0  # the index of the share in the result of `turn_of`
 ONLY_USER: Final[Key] = ()
 _IDLE_USER: Final[Key] = (0, 0)
 

@@ -1,4 +1,4 @@
-"""Recognize a search for preemption victims that cannot succeed, before it runs.
+"""Skip a search for preemption victims if an upper bound on the GPUs that it could free shows that it must fail.
 
 A search that fails is the most expensive kind, because it backtracks. For example, a gang needs all 256 GPUs of its
 nominal quota while a node is down. 8 GPUs are free, and another tenant borrows 240 in jobs of 8. That tenant stops
@@ -66,6 +66,7 @@ def _most_released(borrower: Tenant | None, sizes: list[int]) -> int:
     """Return the most GPUs that victims of these `sizes` can release before `borrower` is back within its quota."""
     if borrower is None:
         return sum(sizes)
+    # in whole GPUs, rounded up
     excess = -((borrower.row.quotas["gpus"].nominal - borrower.usage.get("gpus", 0)) // GPU_MILLIS)
     unit = gcd(*sizes)
     return max(0, min(sum(sizes), (excess + max(sizes) - 1) // unit * unit))  # The last victim may overshoot.

@@ -53,7 +53,7 @@ def expressions_in_data(value: Any) -> Iterator[str]:
     """Yield the text of each expression in a value of `with`."""
     if isinstance(value, dict):
         if set(value) == {"$cel"}:
-            yield from value["$cel"][1::2]
+            yield from value["$cel"][1::2]  # Literal text and expressions alternate.
         else:
             for child in value.values():
                 yield from expressions_in_data(child)

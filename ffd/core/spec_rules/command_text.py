@@ -1,4 +1,8 @@
-"""Read the command of a compiled task as text, in which an expression is a reference such as `${FFD_EXPR_0}`."""
+"""Read a compiled task's command as plain text, for the checks that look for the files that it names or writes.
+
+The compiler has replaced each `${{ }}` in a script by a *reference* to a variable, such as `${FFD_EXPR_0}`. In other
+fields, the functions here show an expression as `$`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Make each expression of a compiled script arrive as it was given, once its value is known.
+"""Quote the values of `${{ }}` expressions in a shell script, so that the program gets each one unchanged.
+
+The compiler has replaced each expression by a *reference* to a variable. At launch, when the values are known,
+`executed_script` quotes the references that need it:
 
     written                    value     executed
     --lr ${{ x }}              0.1       --lr ${FFD_EXPR_0}

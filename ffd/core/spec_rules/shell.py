@@ -1,5 +1,8 @@
 """Track the quoting context in a shell script, such as single quotes, double quotes or a here-document.
 
+That context is a position's *place*. It decides how to insert the value of a `${{ }}` expression safely (see
+`script_values`), and which mistakes the compiler reports.
+
 The scanner handles common shell syntax, and ignores anything that it does not recognize.
 """
 

@@ -1,6 +1,8 @@
 """Find the expressions of a compiled task, and the names and outputs that they read.
 
 Cache keys, retries and the compiler's warnings about caching all use these functions.
+
+A *source* is the text of an expression, such as `params.lr * 2`. `Task.bindings` has the sources in a task's script.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Follow the runs that a workflow waits for, for `state.apply` (see `handlers.waits.awaited_runs`)."""
+"""Apply the events about the runs that a workflow waits for (`--after`), for `state.apply`.
+
+`row.after` is the last of those runs, and `row.also_after` has the others. `handlers.waits.awaited_runs` has the rules.
+"""
 
 from __future__ import annotations
 

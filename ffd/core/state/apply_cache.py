@@ -1,4 +1,7 @@
-"""Apply the events about the result cache, for `state.apply`."""
+"""Apply the events about cached results and about what affects an item's cache key, for `state.apply`.
+
+Putting a row into one of the `_dirty_*` dictionaries marks it to be written in the next commit.
+"""
 
 from __future__ import annotations
 

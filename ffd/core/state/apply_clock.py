@@ -1,4 +1,4 @@
-"""Move the timestamps from which durations are measured when the wall clock is stepped, for `state.apply`."""
+"""Apply a jump (step) of the wall clock, for `state.apply`: move the timestamps so that durations stay right."""
 
 from __future__ import annotations
 

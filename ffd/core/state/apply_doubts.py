@@ -1,4 +1,7 @@
-"""Add doubts to a run and end them, for `state.apply` (see `workflow.doubts`)."""
+"""Add and remove a run's doubts, which are warnings that its result may be wrong, for `state.apply`.
+
+A doubt ends when the result that it concerns is discarded (see `workflow.doubts`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Apply the changes that `handlers.expiry` also makes to finished workflows, for `state.apply`."""
+"""Apply the events of `ffd set` and `ffd rm` that change a run's description, tags or retention, for `state.apply`.
+
+These events can also follow the end of a workflow (see `handlers.expiry`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Record the time, the duration estimate and the result of an attempt that has ended, for `state.apply`."""
+"""Record the time, the duration estimate and the result of an attempt that has ended, for `state.apply`.
+
+`item.live` is the attempt that ends. A *late exit* is one that the leader learned of only afterwards, for example after
+an outage. A *round* is a workflow's first run or one of its manual retries.
+"""
 
 from __future__ import annotations
 

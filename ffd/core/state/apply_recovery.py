@@ -1,4 +1,8 @@
-"""Apply the events about an item's outputs, saved work, progress and recovery hold, for `state.apply`."""
+"""Apply the events about an item's outputs, saved work, progress and recovery hold, for `state.apply`.
+
+These include the evidence about a hang, and the warnings that an item needs attention. A *recovery hold* keeps a failed
+gang's nodes for its retry. `item.live`, here called `running`, is the item's active attempt.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Apply the events of a restart, for `state.apply`."""
+"""Apply the events of `ffd restart`, which restarts a task of a running workflow, for `state.apply`.
+
+`handlers.restart` makes the decisions. With a new workflow file, `workflow_updated` also replaces the definition.
+"""
 
 from __future__ import annotations
 

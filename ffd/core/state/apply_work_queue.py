@@ -1,4 +1,8 @@
-"""Apply the events of a task's work queue, for `state.apply`. `workflow.work_queue.owners` describes the state."""
+"""Apply the events of a task's work queue (`ffd.work_queue`), for `state.apply`.
+
+The task's items are the queue's *workers*. A *position* is a value's index in the queue, and the item that takes it
+becomes its *owner*. `workflow.work_queue.owners` describes the state, and `handlers.work_queue` makes the decisions.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ def value_taken(state: PersistentState, e: ev.ValueTaken, at_ms: int) -> None:
     owners = task.value_owners
     worker = item.worker
     assert owners is not None and worker is not None
-    if e.position == len(owners.by_position):
+    if e.position == len(owners.by_position):  # No item has had this value yet.
         owners.add(e.attempt.item)
         state._dirty_tasks.update(owners.rows(e.attempt.workflow, e.attempt.task, e.position))
 

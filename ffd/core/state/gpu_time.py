@@ -1,4 +1,7 @@
-"""Count GPU time up to the present, for `ffd usage` and the budgets. The usage ledger has only the ended attempts."""
+"""Count GPU time up to the present, for `ffd usage`, the metrics and the tenants' budgets of GPU-hours.
+
+The stored totals (`state.usage`) cover only the attempts that have ended, so these functions add the active ones.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def active_usage(state: State, since_at_ms: int, now_ms: int) -> Iterator[tuple[
         waiting_ms = min(times.last_wait_ms if times else 0, held_from_ms - since_at_ms)
         if held_ms or waiting_ms:
             for model, millis in gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).items():
-                spans_ms = (held_ms, 0, 0, starting_ms, waiting_ms)
+                spans_ms = (held_ms, 0, 0, starting_ms, waiting_ms)  # in the order of `Totals`
                 yield (live.row.project, live.row.by, model), [millis * span_ms for span_ms in spans_ms]
 
 

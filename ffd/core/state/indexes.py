@@ -4,7 +4,7 @@
 and the scheduler read the indexes to make their decisions.
 
 In this module, `live` is a workflow in memory, `name` is a task's name, `order` is a task's index in its workflow, and
-`number` is an item's index in its task. A *lane* is one project's queue of similar pending items. An item under a
+`number` is an item's index in its task. A *lane* is one user's queue of similar pending items. An item under a
 `max_parallel` limit needs a *slot*, one of the places that the limit allows, before it enters a lane.
 
 An item that becomes ready goes through these methods, and may have to wait at each of the first three:

@@ -1,4 +1,8 @@
-"""Collect the outputs of one copy of a sub-workflow, by which a sweep over the sub-workflow is ranked."""
+"""Collect the outputs of each trial of a sweep, by which the trials are ranked.
+
+A trial is an item of a fan-out, or a *copy*: the tasks that a sub-workflow gets for one fan-out value. A copy's
+*results* are the outputs that the sub-workflow declares for its parent.
+"""
 
 from __future__ import annotations
 

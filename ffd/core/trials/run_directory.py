@@ -1,10 +1,12 @@
-"""Find the directory in which a run worked, for the runs that start after it.
+"""Find the directory in which a run worked, which the runs that start `--after` it get as `$FFD_AFTER_DIR`.
 
-the run                               its directory
-works in the submitter's directory    that directory
-has one task with a code snapshot     RUNS/7/main.0.1.work, the copy of the successful attempt's rank 0
-is a ranked sweep                     that of its best trial
-worked in several directories         none
+`with_directory` records it in a waiting run's `AwaitedRun`, or else the reason why there is none:
+
+    the run                               its directory
+    works in the submitter's directory    that directory
+    has one task with a code snapshot     RUNS/7/main.0.1.work, the copy of the successful attempt's rank 0
+    is a ranked sweep                     that of its best trial
+    worked in several directories         none
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decide how many of its submitter's or daemon's environment variables a task inherits."""
+"""Decide which of its submitter's or daemon's environment variables a task inherits.
+
+The result is "basic" for a small fixed set, "listed" for a longer fixed list, or "all" (see `effects.Inheritance`).
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """Track the progress of a task with `checkpoint`, which limits its recovery holds and its `retry.window`.
 
+A *recovery hold* keeps a failed gang's nodes for its retry. The *window* limits the retries without progress.
+
 Progress is a checkpoint that the SDK reports, or that the task wrapper finds in the checkpoint directory. A *stall* is
 the time from the end of an attempt to the next progress. For example, with `retry: {window: 6h}`:
 

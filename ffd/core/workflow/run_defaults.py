@@ -1,4 +1,8 @@
-"""Compare a workflow file with a stored run that an earlier release compiled with other defaults."""
+"""Apply an earlier release's defaults to a newly compiled workflow, so that it compares equal to its stored run.
+
+0.12.0 changed the default of `fail_fast`, and gave tasks with `checkpoint` an implied `retry`. Without these functions,
+an unchanged file would look edited to `ffd restart --with` and to an idempotency key.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The warning is one of the attempt's warnings while that runs. If the attempt fails or is preempted, it stays with the
 item, so that users still see it after the restart. It is dropped if the attempt succeeds or is cancelled.
+
+`progress_unsaved` handles the wrapper's report. When an attempt ends, `report_handlers` calls `with_lost_progress` for
+all warnings that its item keeps, and `lost_by_preemption_ms` for the work that a preemption has wasted.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 The *producer* is a task with `checkpoint.each`, such as training. A *reader* is a task that runs for each of the
 producer's checkpoints, such as an evaluation. ffd keeps a checkpoint for the readers, and *releases* it once it is no
 longer needed.
+
+A checkpoint's `position` is its index in the producer's list. It is *superseded* if training rolls back to before it,
+and *evicted* if the task wrapper deletes it for lack of space. Its items are then skipped, unless it was *spare*, which
+means that no task needs it any more. `checkpoints_scanned` handles the wrapper's reports of all this.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Keep a checkpoint directory to one training at a time.
+"""Refuse a run whose checkpoint directory another unfinished run uses, because each could resume from the other.
+
+A submission, a retry and a restart all call `claim_directories`. For example:
 
     ffd submit --checkpoint out -- python train.py --lr 0.1
     ffd submit --checkpoint out -- python train.py --lr 0.2     is refused while the first run has not ended

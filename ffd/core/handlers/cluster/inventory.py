@@ -1,4 +1,8 @@
-"""Turn the runtime's list of nodes into events."""
+"""Handle a runtime's report of the cluster's nodes (the inventory), by recording what differs from the stored list.
+
+A node's *problems* are its faults, such as a lost GPU (see `cluster.node_problems`). The start and the end of each one
+get an event of their own.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
-"""Run the items again that failed on hardware which ffd has since put in quarantine.
+"""Rerun the items of a fan-out that failed on hardware which ffd has since put in quarantine.
 
-Such a *victim* stays failed if it then fails on other hardware, because its parameters are bad after all. Its task must
-not have ended, since downstream tasks may have acted on the failure.
+Such an item is a *victim* of the hardware. It stays failed if it then fails on other hardware, because its parameters
+are bad after all. Its task must not have ended, since downstream tasks may have acted on the failure.
+
+`completion` calls `rerun_victims`, and `quarantine` uses the other functions to predict its result. A `Failure` comes
+from `cluster.failure_history`, and its `item` is (workflow ID, task name, item index). A node's `mark` is its health
+record, whose `quarantine` is "closed" while the whole node is in quarantine.
 """
 
 from __future__ import annotations

@@ -26,6 +26,9 @@ A rest is `optional`, `short` or `long` (see `EarlyError._kind`). Each long rest
 Broken hardware therefore keeps failing runs in two cases. An unproven streak has used up its 15 minutes. Or all errors
 come from one user who has no working run: then no rest starts while runs wait for the hardware.
 
+`report_handlers` calls `note_working` after a success. After a failure, it calls `note_failure`, and then the methods
+`cause` and `respond` of the `EarlyError` that it may return.
+
 A `quarantine_ms` below ten minutes shortens rests in proportion, and also the time between starts in `outages`.
 
 `python -m bench bystanders` measures what these rules save, and what they cost a healthy cluster.

@@ -1,7 +1,10 @@
-"""Collect the evidence about a hang, and add its verdict to the attempt's final cause (see `ffd.core.hangs`).
+"""Tell the user which rank a hung gang was waiting for, by adding a *verdict* to the attempt's final cause.
 
-The verdict is added only when the last replica has ended. So it changes no other field of the cause, and a lost node or
-a cancellation that is reported meanwhile still wins.
+The evidence arrives first: `stacks_judged` records the verdict from the ranks' Python stacks, and `dumps_read` records
+the *dumps* of PyTorch's flight recorder. `ffd.core.hangs` has the rules for both.
+
+`report_handlers` calls `explained` only when the last replica has ended. So the verdict does not change the kind of the
+cause, and a lost node or a cancellation that is reported meanwhile still wins.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ NO_DUMPS: Final = ReplicaDumps(0, ())  # It agrees with no other replica's repor
 
 def stacks_judged(context: StepContext, report: reports.StacksJudged) -> None:
     current = context.state.current(report.attempt)
-    if current is not None and current[3].stack_verdict is None:
+    if current is not None and current[3].stack_verdict is None:  # `current[3]` is the attempt.
         context.emit(ev.StacksJudged(report.attempt, report.verdict))
 
 

@@ -1,10 +1,14 @@
-"""Notice when tasks fail early all over the cluster, and pace the starts if `pace_outages` is set.
+"""Notice an *outage*, in which tasks fail soon after their start all over the cluster, and slow down new starts.
 
-10:00  The storage fails.
-10:02  Three users have had three early errors each, on three hosts.   The *outage* begins.
-10:07  With pacing, each user has started one more gang (`scheduler.probes`).
-10:30  The storage returns.
-10:33  A gang that started at 10:32 still runs.                        The outage and its rests end.
+`early_errors` passes each such error to `count_error`, which adds it to the cluster's *streak* of errors in a row.
+During an outage, `pace_outages` gives each user one start, or *turn*, every five minutes (`take_turn`), so that the
+queue does not fail all at once. `review_outage` ends the outage when a task works again. For example:
+
+    10:00  The storage fails.
+    10:02  Three users have had three early errors each, on three hosts.   The *outage* begins.
+    10:07  With pacing, each user has started one more gang (`scheduler.probes`).
+    10:30  The storage returns.
+    10:33  A gang that started at 10:32 still runs.                        The outage and its rests end.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ def count_error(
     if not state.ready_queue.lanes or streak.count < streak.decide_at_count:
         return
 
-    streak.decide_at_count = streak.count + 1 + streak.count // 16  # The rest visits every active attempt.
+    streak.decide_at_count = streak.count + 1 + streak.count // 16  # The checks below visit every active attempt.
     active = [other for _, other, _ in state.main_attempts() if other is not attempt]
     if any(streak.is_ended_by(other, context.now_ms) for other in active):
         streaks.cluster = None

@@ -9,6 +9,9 @@ A rank that has failed need not exit. Under NCCL, it can block in `destroy_proce
 
 Only the message and the log of a cause change, and only at the end. So this affects neither the choice of the root
 cause, nor retries, nor the health of nodes.
+
+`new_evidence` examines each replica's exit, and `with_evidence` adds the result to the final cause. A *symptom* is an
+exception that only says that another process has failed or that this one is being stopped.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Record that a replica of a service has restarted or has stopped answering, as its task wrapper reports.
 
+A *service* is a gang role that supports the others, such as an inference server for a trainer. For example:
+
     10:00:00  the server runs out of memory, and restarts   the attempt gets a warning
     10:00:01  the trainer loses its connection, and exits   the attempt is stopping, with the trainer's error
     10:00:02  the last replica exits                        the cause gets "; shortly before, replica 0 of ... failed"

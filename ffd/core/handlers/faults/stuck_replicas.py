@@ -1,4 +1,4 @@
-"""Record a replica that could not be killed with its run (see `workflow.checkpoints.stuck_replicas`)."""
+"""Add a replica that could not be killed to its run's row (see `workflow.checkpoints.stuck_replicas`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Warn the GPU items of a budget that runs out, and pause their `retry.window` while they wait for it.
+"""Warn a tenant's GPU items that its budget of GPU-hours is running out, and pause their `retry.window` once it has.
+
+The *window* is the time for which a failing task is retried. Waiting for a budget must not use it up.
 
 For example, a training has `retry: {window: 6h}`:
 

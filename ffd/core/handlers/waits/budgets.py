@@ -11,6 +11,8 @@ For example, with a budget of 100 GPU-hours:
     the period ends      `BudgetReset`     0
 
 A count visits every active attempt, so it runs only when a threshold may have been reached.
+
+`core.step` calls `count_if_due`, and asks `next_count_ms` when to wake up for the next count.
 """
 
 from __future__ import annotations

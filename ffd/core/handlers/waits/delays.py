@@ -1,4 +1,8 @@
-"""Keep rests and paced starts from making a run miss its `timeout.queue` or its workflow's `timeout`.
+"""Keep ffd's response to failing hardware from making a run miss its `timeout.queue` or its workflow's `timeout`.
+
+A *rest* keeps new work off hardware with a *streak* of early errors, which is *proven* if it points to the hardware.
+*Pacing* slows all starts during an outage (see `faults.early_errors` and `faults.outages`). `review_delays` records how
+long each run has waited for either, and `timers` extends the run's limits by `excused_ms`.
 
 A rest ends early once it has delayed a run by half of either, or by a tenth of `timeout` if its streak is not proven.
 ffd cannot know whether the run could spare even that time, so the delay does not count toward these limits. Neither

@@ -2,6 +2,10 @@
 
 Submission warnings, `ffd why` and `ffd simulate` use these checks. Results are cached per request until the inventory
 changes. See `views.explain.shortfall` for gangs that are feasible but do not fit now.
+
+The two main entry points are `unschedulable_reason`, which covers budgets, quotas and nodes, and `infeasible_reason`,
+which covers only nodes. Nodes that could be added count too: those of an autoscaler's *node pools*, of a batch system's
+*batch pools*, and the *spare nodes* that have not joined yet.
 """
 
 from __future__ import annotations

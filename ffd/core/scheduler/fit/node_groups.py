@@ -11,6 +11,9 @@ A gang uses the first *tier* in which some group could hold it on an empty clust
 An elastic gang uses the tier of its minimum size. For gang roles, see `role_scopes`.
 
 With `rdma: true`, every group is also divided by `Node.rdma_network`. A node that names none belongs to each part.
+
+A *kind* is a class of equal nodes, and a *variant* is a class of equal GPUs. A `Choice` names one group, either by its
+GPU models or by its kinds.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Choose nodes for a number of equal replicas. `placement` explains the preferences and gives an example."""
+"""Choose nodes for a number of equal replicas. `placement` explains the preferences and gives an example.
+
+Callers get the alternative sets of nodes from `model_choices`. Within a set, the gang's topology selects `one_node`,
+`compact` or `on_fewest_nodes`, and `in_rank_order` sorts the result.
+
+`vectors` has arrays by node index: how many replicas fit now (`fit_counts`), how many would fit on the empty node
+(`capacity`), and the node's `score`. A *tier* is a level of how equal a gang's GPUs are (see `node_groups`).
+"""
 
 from __future__ import annotations
 

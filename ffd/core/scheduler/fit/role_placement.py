@@ -10,6 +10,9 @@ For example, a trainer needs 8 GPUs, and a server needs 1 GPU and 1 TiB of memor
 n1, so the server finds no room. On the second try, the server takes n1 and the trainer takes n2.
 
 The amount of work is limited, so a failure proves that the gang does not fit only if `is_conclusive` is set.
+
+`find_places` calls `RolePlacement.find` if `is_placed_by_role` says so. A gang's *mixing* is the number of its roles
+that may get unequal GPUs, and `TOGETHER` is the strictest value (see `role_scopes`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decide which kept checkpoints to release, by their scores (see `kept` for the terms).
+"""Decide which checkpoints of a task with `checkpoint.each` to delete (*release*), by their scores.
+
+That task is the *producer*. A *reader* runs for each of its checkpoints, and gives the score as an output. A checkpoint
+is *superseded* if training has rolled back to before it. Its `position` is its index in the producer's list.
 
 Suppose that a later task exports the checkpoint with the highest score:
 

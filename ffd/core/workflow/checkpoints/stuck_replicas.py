@@ -1,6 +1,7 @@
-"""A run's replicas that could not be killed, and the warnings about them.
+"""Word the warnings about a run's *stuck* replicas, which could not be killed.
 
-Such a process can still write. ffd does not know whether it did, so this is a warning and not a doubt.
+Such a process can still overwrite a later attempt's checkpoints. ffd does not know whether it did, so the run gets a
+plain warning and no doubt about its result.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Find the items or copies of a task that have overwritten each other's artifacts."""
+"""Find the items of a task, or its copies in a sweep of sub-workflows, that have overwritten each other's artifacts.
+
+`handlers.completion` calls `duplicate_path_error`. It compares the artifacts' paths, and their bucket URIs (`to`).
+"""
 
 from __future__ import annotations
 

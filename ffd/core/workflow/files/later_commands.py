@@ -1,6 +1,7 @@
-"""Summarize what the tasks after a task run, so that its wrapper can tell which of the snapshot's files they read.
+"""Summarize the commands of a task's downstream tasks, so that its wrapper can tell which files they read.
 
-See `ffd._runner.changed_code`.
+Each task works in its own copy of the code snapshot, so a later task does not see what this one changes there.
+`ffd._runner.changed_code` uses the summaries to warn of that.
 """
 
 from __future__ import annotations

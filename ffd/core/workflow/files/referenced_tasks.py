@@ -1,4 +1,8 @@
-"""Find the tasks from which a path can reach a task through its expressions."""
+"""Find the tasks whose artifacts a task may be given, by following its expressions upstream.
+
+A path can arrive directly, as in `tasks.train.artifacts.model.uri`, or through the outputs of a task in between.
+`input_artifacts` and `staging` then look for the artifacts of these tasks, so that they can be verified.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def referenced_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     expanded: dict[str, Task] = {task.name: task}
     readers = [task]
     for _ in range(MAX_HOPS):
-        names: list[list[str]] = []
+        names: list[list[str]] = []  # such as ["tasks", "train", "outputs", "path"]
         for reader in readers:
             names += [name.split(".") for name in _variables(live, reader) if name.startswith("tasks.")]
         readers = []

@@ -1,4 +1,8 @@
-"""Read the artifacts that the items of a task have registered, also in the other copies of its sub-workflow."""
+"""Read the artifacts that a task's items have *registered*: reported among their outputs, with a path and a size.
+
+Other modules use them to verify a task's inputs and to detect overwritten files. In a sweep of sub-workflows, the same
+task exists once in each *copy*. Items or copies may fill one directory together, which is then *shared*.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Find the inputs of a submission that name another run's artifact, by evaluating them before the run exists."""
+"""Find the inputs of a submission that name another run's artifact, such as `run:lm@prod/train/model`.
+
+The API server resolves these *references* before the run exists, so the inputs are evaluated with only the params and
+the constant fan-out values. `UNKNOWN` and `OWN` stand in for values that only the run will have.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
-"""Find the artifacts with `to` that a task's `inputs` refer to, so that the task wrapper can verify what it downloads.
+"""Find the checksums of a task's bucket inputs, so that the task wrapper can verify what it downloads.
 
-Only the artifacts of tasks that the reader's expressions name count. A literal URI means whatever the bucket has.
+A checksum is known if an upstream task, the *producer*, copied its artifact to that URI with `to`. Only the producers
+that the task's expressions name count. A literal URI means whatever the bucket has.
+
+`staging` calls `expected_checksums`, and then `possible_editors` for the tasks in between that may have changed an
+object. Both cache their result as (task, round, value) in `live.upstream_artifacts`, for the task's other items.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Find the places where a run saves its checkpoints and artifacts, and those that it shares with another run.
+"""Predict where a run will save its checkpoints and artifacts, so that it does not overwrite those of another run.
+
+`written_paths` and `collisions` compare a *repeat* (`--from RUN`) with the earlier run. `trainings` lists only the
+checkpoint directories, for `handlers.checkpoints.shared`. Paths are evaluated before any task has run, so `UNKNOWN` and
+`OWN` stand in for the missing values. Here, a `Place` is a file's location, and not a replica's node.
 
 For a repeat that changes only `lr`:
 

@@ -5,6 +5,9 @@
 Without `code`, a script is no part of its task's definition, so the retry runs only `train`. The user must agree to
 keep the result of `prep`, which then has a doubt. If `train` runs prep.sh too, the edit was probably made for `train`,
 and there is no doubt.
+
+A *doubt* is a warning, stored with the run, that a result may be wrong. `mixed_code_doubts` also raises one for a sweep
+whose trials would come from two code snapshots.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 `spec_diff` finds the changed tasks and `retry_plan` selects the tasks to rerun. This module adds the consequences for
 approvals and checkpoints, and the warnings about results that the retry keeps although they may be out of date.
+
+`review_retry` is the entry point. A *gate* is a task with `approve`. `Retry.mended` is the updated workflow file, if
+there is one. In a plan, the tasks in `waiting` start over, and those in `partly` rerun only their unsuccessful items.
 """
 
 from __future__ import annotations

@@ -1,10 +1,13 @@
-"""Tell workers from trials. Each trial of a sweep should see all values, but the items of a task share one queue.
+"""Tell whether a fan-out's items are interchangeable *workers*, which may share a work queue, or a sweep's *trials*.
 
-foreach: range(4)                          workers
-matrix: {worker: [1, 2], model: [a]}       workers
-matrix: {model: [a, b, c]}                 trials
-matrix: {worker: [0, 1], size: [0, 1]}     trials
-matrix: {seed: [0, 1]}                     trials
+Each trial should see all values, but a queue gives each value to only one item. `handlers.work_queue` therefore refuses
+a queue if `has_differing_items` finds trials:
+
+    foreach: range(4)                          workers
+    matrix: {worker: [1, 2], model: [a]}       workers
+    matrix: {model: [a, b, c]}                 trials
+    matrix: {worker: [0, 1], size: [0, 1]}     trials
+    matrix: {seed: [0, 1]}                     trials
 """
 
 from __future__ import annotations
