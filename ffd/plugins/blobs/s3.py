@@ -1,4 +1,9 @@
-"""A blob store in a bucket of S3 or a compatible server, Google Cloud Storage or Azure Blob Storage."""
+"""A blob store in a bucket of S3 or a compatible server, Google Cloud Storage or Azure Blob Storage.
+
+The library obstore sends the requests. In a *direct upload*, a client sends its data straight to the bucket through a
+presigned URL. Call `direct_upload_problem` before `sign_uploads`: it tests whether the server makes such URLs safe to
+hand out (see `signed_uploads`).
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The AWS key with which the daemon signs direct uploads.
+"""The AWS key with which the daemon signs upload URLs, so that clients can send data straight to the bucket.
 
-obstore does not reveal a role's temporary key, so botocore fetches and renews another one for the same role.
+The bucket library, obstore, does not reveal an IAM role's temporary key, so botocore fetches and renews another one for
+the same role.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""A cold log store in the blob store, with one object per segment.
+"""Keep task logs for the long term in the blob store. This is one of the cold stores that `tiered` can use.
+
+A log is stored as *segments*: immutable ranges of its bytes (see `interfaces.cold_logs`). Each segment is one object:
 
     logs/DATABASE/WORKFLOW/TASK.ITEM.ATTEMPT/RANK/START-END-BEFORE_AT_MS-DROPPED_START-DROPPED_END.gz
 

@@ -1,4 +1,9 @@
-"""Read byte ranges from the segments of a cold log, and cache what consecutive reads share."""
+"""Read task logs from long-term storage (the cold store), and cache what consecutive reads share.
+
+A cold log consists of *segments*, which are immutable byte ranges. Its *layout* lists them in order. `tiered` first
+asks for the `layout`, and then passes it to `read` or `offset_at`. `SegmentGone` means that the layout is outdated, so
+the caller must start again.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A log store with one log file per replica.
 
-Replicas of the local runtime write directly to their log files. Runtimes that collect remote logs call `write`.
+The local runtime writes to the log files itself, without this store. Runtimes that collect remote logs call `write`.
 
     <root>/<replica path>.log      the output, with every byte at its original offset
     <root>/<replica path>.dropped  "START END": the byte range that log truncation removed

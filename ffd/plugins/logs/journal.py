@@ -1,6 +1,12 @@
-"""A write-ahead journal for cold logs in the blob store, so that a round costs one request however many logs grew.
+"""Save the new bytes of many slowly growing logs with one request to the blob store, until they become segments.
+
+A *segment* is an immutable range of one log in long-term storage (`cold_blobs`). A *round* is one pass of
+`daemon.jobs.log_shipper`: it calls `add` for each slow log, and then `flush` stores one object:
 
     logs/DATABASE/journal/STARTED_AT_MS-RANDOM-NUMBER.gz    the new bytes of all slow logs in one round
+
+A *checkpoint*, which is unrelated to a task's checkpoints, stores all logs as segments and then calls `empty`. A
+*replay* turns an earlier leader's entries into segments.
 
 Readers see only segments. The journal is read when its writer is gone, as here after a failover from A to B:
 

@@ -1,4 +1,7 @@
-"""A log store that joins local log files (hot) and a cold store into one stream of bytes per replica.
+"""A log store that joins local log files (hot) and long-term storage (cold) into one stream of bytes per replica.
+
+To *collect* a log is to copy it from its pod to the local file. To *ship* it is to copy it from that file to the cold
+store, which keeps it as *segments* (immutable byte ranges).
 
 Offsets are the same in both tiers. A log passes through these states, here with a failover from daemon A to B:
 

@@ -1,4 +1,6 @@
-"""The records that hold the keys that came with a submission, as from `--env HF_TOKEN`.
+"""Store the secret values that came with a submission, as from `--env HF_TOKEN`, in encrypted form.
+
+These values are called the run's *keys*, as in "API key". They are not the encryption keys, which are in `keys`.
 
 The run 42 has all its keys in the record `run-secrets/42`, which is written in the commit that creates the run. They
 are encrypted before the run has an ID, so the associated data names their owner instead.

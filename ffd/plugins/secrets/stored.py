@@ -1,4 +1,4 @@
-"""The records that hold the secrets from `ffd secret set`.
+"""Store the secrets from `ffd secret set` in encrypted form, as named values in the database (`interfaces.records`).
 
 The secret `wandb/key` of the project `research/llm` is the record `secret/research/llm wandb/key`. The personal secret
 of the user `ana` is `secret/research/llm wandb/key ana`. The record's key is also the associated data of the

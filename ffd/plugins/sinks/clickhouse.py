@@ -5,6 +5,7 @@ Queries must use `FINAL`. The table syncs each insert to disk before the server 
 
 A table that the operator created may not sync, and a crash can then lose any recent insert, not only the last ones. The
 sink therefore notes how many rows it sent in each minute, and counts them again when the server has restarted.
+These notes are the `Receipts`, and each minute is a `Span`.
 """
 
 from __future__ import annotations

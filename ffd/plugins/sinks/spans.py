@@ -7,6 +7,9 @@
     └─ train (retry)          workflow.retried to the next workflow.ended
        └─ fit ...
 
+The `otlp` sink sends these spans. In this module, a *run* lasts from the submission or a manual retry to the workflow's
+next end, so the example has two.
+
 Every ID is a hash of stored data, so sending a workflow again gives the same spans.
 """
 

@@ -1,6 +1,8 @@
 """Encode, decode and verify the event log and its hash chain.
 
-All stores share this module, so they compute the same digests and detect the same corruption. It performs no I/O.
+All stores share this module, so they compute the same digests and detect the same corruption. It performs no I/O. To
+write a commit, a store passes the results of `entries_of` and `previous_digest` to `commit_of`. It reads with
+`decode_entry`. The class `Audit` verifies the chain, and is unrelated to the audit log.
 
 A commit's events are split into entries, one for each run of consecutive events of the same workflow. For example,
 events for workflows 1, 1, 2, 1 become three entries at indexes 0, 2 and 3. An entry that adds a workflow spec refers to

@@ -1,5 +1,9 @@
 """Lease-based leader election and fencing, shared by all stores. Each store supplies the lease row and the lock.
 
+The *lease* is a database row that names the leader. Its *epoch* is a number that grows with each takeover. To acquire
+or renew the lease, a store passes a `Claim` to `Candidate.evaluate_claim`. If that returns a row, the store writes it
+and calls `won`, or `missed` if the write fails.
+
 Clocks on different machines are never compared. The leader shows that it is alive by incrementing the renewal counter
 or by committing. A standby that sees neither for the leader's TTL, on its own monotonic clock, may take over with the
 next epoch. Every commit checks the epoch, so a former leader cannot write.

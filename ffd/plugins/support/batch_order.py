@@ -1,4 +1,8 @@
-"""The lock with which the daemon keeps the submissions of one API request in order, while it reads their files."""
+"""The lock with which the daemon keeps the submissions of one API request in order, while it reads their files.
+
+`api.submit.submission` sets the context variable to one lock for the whole request. `daemon.backend.command_sender`
+holds that lock while it checks each submission.
+"""
 
 from __future__ import annotations
 

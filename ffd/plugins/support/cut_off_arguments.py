@@ -1,4 +1,4 @@
-"""Warn about an `rm` whose arguments a stop can cut off.
+"""Warn about an `rm` in a task's command that could delete too much if the task is stopped at the wrong moment.
 
     rm -r out/$(oldest)
 

@@ -1,4 +1,8 @@
-"""Parse the deduplication keys of exported events."""
+"""Parse the key that each exported event carries, with which receivers recognize an event that is sent twice.
+
+A key has the form `SOURCE-GENERATION-COMMIT-INDEX-AT_MS`. The *generation* counts the export's replays, so that a
+broker does not drop a replay as duplicates. `COMMIT` and `INDEX` are the event's position in the event log.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Per-tenant access control for volume claims, secrets and templates. This module performs no I/O.
+"""Check which volume claims, secrets and templates a project may use, and adapt its workflows to the runtime.
+
+The `check*` functions refuse what is not allowed. The `with_*` functions return a submitted `Spec` with the changes
+that the runtime's `Capabilities` call for. This module performs no I/O.
 
 In a setting, `{tenant}` expands to the workflow's project, converted to a unique Kubernetes name. For example,
 `research/llm` becomes `research--llm`.

@@ -1,4 +1,7 @@
-"""The records through which each success of a run starts a schedule (`--on`) exactly once.
+"""Make each success of a run start the schedules that wait for it (`--on`) exactly once.
+
+Such a schedule is a *trigger*. A record in the database notes each start that is still due. Here, the schedule `eval`
+waits for runs named `lm`:
 
     the commit in which lm.7 succeeds     adds a `Success` record for each schedule on `lm`
     the commit that accepts eval.3        deletes that record

@@ -8,6 +8,8 @@ directory. Empty marker files record the reference in both directions:
 
 If workflow 4 expires first, only its logs are deleted, and `<root>/4/expired` is created. The rest of its directory is
 deleted together with the last workflow that uses it. All functions block, so call them from a thread.
+
+`remove_task_files` and `remove_item_files` delete only what tasks wrote, under the same condition, and keep the logs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Classify a pod as waiting, running or ended, and explain why. Start with `classify_pod`.
 
 The tables map Kubernetes reasons to ffd's failure categories (the values of `retry.causes`) and to human-readable
-messages. This module performs no I/O. Timeouts and error handling are in `runtime`.
+messages. This module performs no I/O. Timeouts and error handling are in `lifecycle`.
 
 Admission webhooks may add containers to a pod. The replica's result always comes from the container named `task`.
 

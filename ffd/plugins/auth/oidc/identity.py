@@ -1,4 +1,7 @@
-"""The parts of a token that the daemon remembers, and the roles that they give when no token is at hand.
+"""Remember enough of a user's token to derive their roles later without it, e.g. when their schedule starts a run.
+
+`with_identity` keeps those parts when a token is verified, and `recalled` applies the current settings to them. A
+*binding* is an `[[oidc.bindings]]` entry, which gives a role to the users who match it.
 
 With a binding that has the condition `claims = { repository_id = "5678" }`, the token
 

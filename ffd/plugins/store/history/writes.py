@@ -1,4 +1,7 @@
-"""Derive the changes that a commit makes to `meta` and to the history tables."""
+"""Work out which rows a commit writes to the history tables, and which stay in `meta`, the table of metadata rows.
+
+The SQL stores call `writes_of` for each commit. This module performs no I/O.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """Postgres connection management: finding the primary, reconnection, timeouts, transactions and pooling.
 
+`Server` opens connections. A `ManagedConnection` wraps one and reopens it after a failure. A `ConnectionPool` shares
+several of those among readers.
+
 Each connection serves one caller at a time, in FIFO order and with a timeout. If the server stops responding, the
 connection is dropped and the caller must find out whether its last statement took effect.
 

@@ -4,7 +4,9 @@
 2. `drop_weeks` drops the weekly history partitions that no remaining workflow needs.
 3. `remove_slice` and `trim_slice` delete the rest row by row.
 
-`drop_weeks` opens its own transactions, and the other functions run in the caller's transaction. They lock the `fence`
+`delete` runs these steps in order.
+
+`drop_weeks` opens its own transactions, and the other steps run in the caller's transaction. They lock the `fence`
 row, which every commit also locks. Deletion therefore cannot race with a commit that reopens a finished workflow for a
 retry. The rows of an unlisted workflow are deleted without that lock, because no commit can touch them.
 """

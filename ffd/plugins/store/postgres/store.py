@@ -1,5 +1,7 @@
 """The Postgres store, which supports failover between daemons on different machines.
 
+The `fence` row holds the leader's *epoch*, a number that grows with each takeover (see `store.lease`).
+
 A normal commit is a single statement that locks the `fence` row and checks the epoch. The server finishes it without
 further input, so a daemon that crashes or hangs cannot block its successor. If the connection breaks, the commit is
 retried, and its number reveals whether the first try succeeded. Commits, lease renewals and reads use separate
