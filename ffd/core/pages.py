@@ -193,6 +193,16 @@ class TimePage(Page, frozen=True, kw_only=True):
     repeated_ms: int = 0
     avoidable_ms: int = 0
 
+    @property
+    def stopped_count(self) -> int:
+        """The number of attempts that ffd stopped on purpose, for a restart or a preemption."""
+        return self.failures.get("preempted", 0)
+
+    @property
+    def failed_counts(self) -> dict[str, int]:
+        """`failures` without the attempts that ffd stopped on purpose."""
+        return {cause: count for cause, count in self.failures.items() if cause != "preempted"}
+
 
 class GangRolePage(Page, frozen=True, kw_only=True):
     """One gang role of a task. Its replicas have consecutive ranks, and the amounts are those of one replica.
@@ -269,6 +279,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
         job_id: The Slurm job of the latest attempt of an `sbatch` task, or "".
         gpu_numbers: The GPUs of the active attempt, as nvidia-smi numbers them. Empty if unknown or on several nodes.
         copy_count: The number of copies of a sub-workflow that fans out. They are listed as its items.
+        copy_counts: The number of those copies in each state. In `counts`, the whole task is one item.
         values_count: The number of values in the task's work queue, or 0 if it has none.
         done_values_count: How many of them are done.
         current_values: The value that each worker is doing, oldest first, up to 1,000.
@@ -316,6 +327,12 @@ class TaskPage(Page, frozen=True, kw_only=True):
     failed_values_count: int = 0
     warnings: tuple[WarningPage, ...] = ()
     warnings_count: int = 0
+    copy_counts: dict[str, int] = {}
+
+    @property
+    def item_counts(self) -> dict[str, int]:
+        """The number of listed items in each state."""
+        return self.copy_counts or self.counts
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):

@@ -74,7 +74,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("Speed", "" if page.fanout or not items else speed_text(items[0])),
             *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
             ("Kept checkpoints", terminal.size(page.kept_checkpoints_bytes) if page.kept_checkpoints_bytes else ""),
-            ("Items", formatting.counts(page.counts) if page.fanout else ""),
+            ("Items", formatting.counts(page.item_counts) if page.fanout else ""),
             ("Work queue", formatting.done_values(page)),
             ("Outputs", pairs(page.outputs)),
             ("Cached from", formatting.reused(page)),

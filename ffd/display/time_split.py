@@ -30,7 +30,8 @@ def time_facts(time: TimePage | None, *, is_sum: bool = False) -> list[tuple[str
         ("Time", text if total_ms else ""),
         ("Goodput", goodput if total_ms else ""),
         *([("Repeated work", _repeated_text(time, total_ms))] if time.avoidable_ms else []),
-        ("Failed attempts", failures_text(time.failures)),
+        ("Failed attempts", failures_text(time.failed_counts)),
+        ("Stopped attempts", f"{time.stopped_count} restarted or preempted" if time.stopped_count else ""),
     ]
 
 

@@ -160,7 +160,7 @@ TASKS = Listing(
     (
         Column("TASK", lambda page, now: page.name + (" (finally)" if page.finally_ else ""), 14, 30),
         Column("STATE", lambda page, now: formatting.state_label(page.state), 12, is_state=True),
-        Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, 11, worth=6, is_right=True),
+        Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.item_counts), 9, 11, worth=6, is_right=True),
         Column("ATTEMPT", lambda page, now: str(page.attempt or ""), 7, worth=4, is_right=True),
         Column("REPLICAS", lambda page, now: formatting.gang_size(page), 8, worth=3, is_right=True),
         Column(

@@ -7,6 +7,7 @@ caller loads into a separate `State`.
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, get_args
@@ -37,7 +38,7 @@ from ffd.core.spec import SUBWORKFLOW_SEPARATOR, RunInput
 from ffd.core.state.apply import State
 from ffd.core.state.gpu_numbers import held_numbers
 from ffd.core.text import DRIVER_PROBLEM, LOST_DIRECTORY, LOST_PROGRESS, NO_NVLINK
-from ffd.core.trials.copies import copy_pages, mapped_copies
+from ffd.core.trials.copies import copy_pages, copy_state, mapped_copies
 from ffd.core.workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT, is_released
 from ffd.core.workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core.workflow.copies.subworkflows import failed_inner_task
@@ -181,6 +182,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
     is_plain = only_item is not None and not spec.is_fanout
     sizes = {request.gang.replicas for request in task.row.requests} or {spec.gang.replicas}
     role_item = 0 if is_plain else None
+    copies = mapped_copies(live, name)
     notes_first_attempt = spec.is_fanout and live.row.first_attempt_at_ms is not None
     page = TaskPage(
         workflow=live.row.handle,
@@ -189,7 +191,8 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         finally_=live.is_finally(name),
         # A task without items counts as one item, unless it has succeeded, as an empty fan-out does.
         item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
-        copy_count=len(mapped_copies(live, name)),
+        copy_count=len(copies),
+        copy_counts=dict(Counter([copy_state(live, copy) for copy in copies])) if copies else {},
         fanout=spec.is_fanout,
         counts=counts,
         needs=tuple(need.task for need in spec.needs),

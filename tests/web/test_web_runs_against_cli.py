@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.forked_cli import run_ffd
 from support.servers.smtp import mail_server
 from support.waiting import eventually
 from support.web import chromium, web_daemon
+from support.web.site import Site, click, facts, look
 from support.web.web_daemon import request
 
 from ffd.plugins.auth.tokens import digest
@@ -21,41 +21,6 @@ pytestmark = [pytest.mark.full, pytest.mark.server]
 
 SEED = 12345678901234567  # A double rounds it to ...568.
 PARAMS = {"seed": SEED, "lr": 1e-05, "scale": 1.0, "model": "small", "layers": [2**63 - 1, 1.0]}
-PHONE = {"width": 390, "height": 800}
-
-
-class Site:
-    """A daemon's pages, and the command line of its own user in `directory`."""
-
-    def __init__(self, daemon, directory):
-        self.daemon = daemon
-        self.directory = directory
-
-    @property
-    def env(self):
-        return {**os.environ, "FFD_ADDRESS": self.daemon.socket}
-
-    def ffd(self, *words, **variables):
-        return run_ffd(*words, env=self.env | variables, cwd=self.directory)
-
-    def json(self, *words):
-        done = self.ffd(*words, "-o", "json")
-        assert done.returncode == 0, done.stderr
-        return json.loads(done.stdout)
-
-    def submit(self, document, *options):
-        (self.directory / "flow.json").write_text(json.dumps(document))
-        done = self.ffd("submit", "flow.json", *options)
-        assert done.returncode == 0, done.stderr
-
-    def run(self, document, *options):
-        self.submit(document, *options)
-        self.ffd("wait", document["name"])
-
-    def open(self, page, path):
-        page.goto("about:blank")
-        page.goto(f"{self.daemon.url}/ui/#/{path}")
-        page.locator("#page[data-ready]").wait_for()
 
 
 @pytest.fixture(scope="module")
@@ -67,23 +32,6 @@ def site(tmp_path_factory):
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
         with web_daemon.running(runtime="local", pretend="4x4:H100", tokens_file=str(tokens)) as daemon:
             yield Site(daemon, tmp_path_factory.mktemp("project"))
-
-
-def click(scope, name):
-    scope.get_by_role("button", name=name, exact=True).click()
-
-
-def facts(page, title):
-    card = page.locator("section.card", has=page.get_by_role("heading", name=title, exact=True))
-    card.wait_for()
-    return dict(zip(card.locator("dt").all_inner_texts(), card.locator("dd").all_inner_texts(), strict=True))
-
-
-def look(page, name):
-    """Save pictures for a laptop and a phone, if the variable SCREENSHOTS is set."""
-    for size in (PHONE, {"width": 1280, "height": 800}):
-        page.set_viewport_size(size)
-        chromium.screenshot(page, f"{name}-{size['width']}")
 
 
 def test_a_fresh_daemon_has_no_runs_in_any_order(page, tmp_path):

@@ -5,7 +5,9 @@ A client that compares an unstored artifact itself sends `Prefer: unchecked`.
 
 from __future__ import annotations
 
+import re
 from functools import partial
+from pathlib import PurePosixPath
 
 import anyio
 import anyio.to_thread
@@ -22,6 +24,10 @@ from ffd.api.operations.artifact_files import ArtifactFiles, Entry
 from ffd.api.operations.stored_files import StoredFiles
 from ffd.errors import Refusal
 from ffd.plugins.support.runtime_history import period_of, read_periods
+from ffd.views.readable import readable
+
+COPY_NUMBER = re.compile(r"_[0-9]+__")  # For a computed list, `trial_3__fit` is declared as `trial_n__fit`.
+VARIABLE_PART = re.compile(r"[$}*?\[]")  # of a declared path: an expression, a variable or a pattern
 
 
 class OfArtifact(Query):
@@ -46,6 +52,10 @@ class ArtifactListing(msgspec.Struct):
     entries: list[Entry]
 
 
+class ArtifactFileName(msgspec.Struct):
+    name: str
+
+
 async def list_files(call: Call) -> ArtifactListing:
     files, check = await _files(call)
     if call.is_preferred:
@@ -62,6 +72,23 @@ async def read_file(call: Call, request: web.Request, response: web.StreamRespon
         read = partial(check.read, files, call.query.path, offset)
     async with transfer_slot(call.server.downloads, call.access.team):
         await _send(request, response, await anyio.to_thread.run_sync(read))
+
+
+async def find_file_name(call: Call) -> ArtifactFileName:
+    """Name the download of an artifact that is one file, e.g. `model.safetensors` for `model`.
+
+    A stored file's URI has only a digest, so its name comes from the declared path. If the task computed that name,
+    the artifact's own name gets the path's extension.
+    """
+    name = call.query.name
+    spec = await call.access.spec(call.path["id"], call.query.project)
+    tasks = {task["name"]: task for task in (*spec["tasks"], *spec.get("finally_tasks", ()))}
+    template = COPY_NUMBER.sub("_n__", call.path["task"])
+    declared = readable(tasks.get(call.path["task"]) or tasks.get(template, {})).get("artifacts", {})
+    path = PurePosixPath(declared.get(name, {}).get("path", name))
+    if not VARIABLE_PART.search(path.name):
+        return ArtifactFileName(path.name or name)
+    return ArtifactFileName(name if VARIABLE_PART.search(path.suffix) else name + path.suffix)
 
 
 async def list_stored_files(call: Call) -> ArtifactListing:
@@ -118,6 +145,9 @@ ARTIFACT_ROUTES: tuple[Route, ...] = (
     Route(
         "GET", PATH + "/content", "read_artifact", "Read up to 4 MiB of an artifact that is not stored", None, bytes,
         OfArtifactFile, transfer=read_file, preference="unchecked",
+    ),
+    Route(
+        "GET", PATH + "/name", "spec", "Get the file name of an artifact", find_file_name, ArtifactFileName, OfArtifact,
     ),
     Route(
         "GET", STORED_PATH + "/files", "read_blob", "List the files of a stored artifact", list_stored_files,

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import anyio.to_thread
 
+from ffd.api.access import Access
 from ffd.api.http import schemas
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.limits import page_size
-from ffd.core.pages import ItemPage
+from ffd.core.pages import ItemPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.ranking.trials import Ranking, rank
 
@@ -15,8 +16,13 @@ MAX_RANKED_TRIALS = 1_000  # An open page asks every few seconds, and each reque
 
 
 async def read_ranking(call: Call) -> Ranking:
-    access, task = call.access, call.path["task"]
-    run = await access.workflow(call.path["id"], call.query.project)
+    run = await call.access.workflow(call.path["id"], call.query.project)
+    trials = await read_trials(call.access, run, call.path["task"], history=True)
+    return await anyio.to_thread.run_sync(rank, call.path["task"], trials, run.labels)
+
+
+async def read_trials(access: Access, run: WorkflowPage, task: str, history: bool) -> list[ItemPage]:
+    """Read all items of a task. Raise `Refusal` if they are too many to rank."""
     ref = str(run.id)
     if await access.items(ref, "", task, MAX_RANKED_TRIALS - 1, 1):
         message = f"{run.handle}/{task} has more than {MAX_RANKED_TRIALS:,} trials"
@@ -24,10 +30,10 @@ async def read_ranking(call: Call) -> Ranking:
     size = page_size(MAX_RANKED_TRIALS, access.limits)
     trials: list[ItemPage] = []
     for first in range(0, MAX_RANKED_TRIALS, size):
-        trials += await access.items(ref, "", task, first - 1, size, history=True)
+        trials += await access.items(ref, "", task, first - 1, size, history)
         if len(trials) < first + size:
             break
-    return await anyio.to_thread.run_sync(rank, task, trials, run.labels)
+    return trials
 
 
 RANKING_ROUTE = Route(

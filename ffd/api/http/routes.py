@@ -21,6 +21,7 @@ from ffd.api.http import schemas
 from ffd.api.http.artifact_routes import ARTIFACT_ROUTES
 from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
+from ffd.api.http.comparison_route import COMPARISON_ROUTE
 from ffd.api.http.diff_route import DIFF_ROUTE
 from ffd.api.http.export_routes import EXPORT_ROUTES
 from ffd.api.http.item_routes import ITEM_ROUTES
@@ -422,6 +423,7 @@ ROUTES: tuple[Route, ...] = (
         "GET", W, "list", "List workflows, newest first", list_workflows, schemas.WorkflowList, schemas.ListWorkflows,
     ),
     RUN_TABLE_ROUTE,
+    COMPARISON_ROUTE,
     Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, schemas.Scope),
     Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, schemas.CancelOptions),
     Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, schemas.Scope, schemas.CancelBody),

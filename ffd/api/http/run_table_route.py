@@ -30,7 +30,8 @@ class TableQuery(schemas.ListWorkflows):
 
     Attributes:
         failed_on: Keep only the failed runs whose final error was on this node.
-        sort: A `TASK.OUTPUT` by which to sort all matching runs, archived ones too. By default, the newest come first.
+        sort: A `TASK.OUTPUT` by which to sort all matching runs, archived ones too. By default, the newest come first,
+            but an unfiltered first page starts with the caller's unfinished runs.
         order: Whether the lowest or the highest value comes first. By default, the runs' objective decides.
         first: The position of the first row in a sorted table.
     """
@@ -116,7 +117,7 @@ async def read_table(call: Call) -> RunTable:
     count = READ_COUNT if call.query.failed_on else query.limit
     scanned = await _fetch(call.access, query, count, query.archived)
     matching = _failed_on(call.query.failed_on, scanned)
-    rows, has_more = call.truncate([_row(page) for page in matching[: query.limit]], query.limit)
+    rows, has_more = call.truncate([run_row(page) for page in matching[: query.limit]], query.limit)
     table = RunTable(rows)
     if has_more:
         table.next = rows[-1].id
@@ -124,7 +125,17 @@ async def read_table(call: Call) -> RunTable:
         table.next = scanned[-1].id
     if table.next and call.query.failed_on:
         table.notes.append("The next page searches older runs, which may have failed on this node too.")
+    if not (query.before or query.by or query.states or query.archived):
+        table.rows = await _with_own_first(call, query, rows)
     return table
+
+
+async def _with_own_first(call: Call, query: ListQuery, rows: list[RunRow]) -> list[RunRow]:
+    """Put the caller's unfinished runs before `rows`, also those that are too old for this page."""
+    own_query = replace(query, by=call.access.principal.name, states=("running", "suspended"))
+    own, _ = call.truncate([run_row(page) for page in await call.access.workflows(own_query)], query.limit)
+    ids = {row.id for row in own}
+    return own + [row for row in rows if row.id not in ids]
 
 
 async def _sorted_table(call: Call, query: ListQuery) -> RunTable:
@@ -132,7 +143,7 @@ async def _sorted_table(call: Call, query: ListQuery) -> RunTable:
     table = RunTable([], column=run_order.column_of(call.query.sort))
     pages = await run_order.fetch_candidates(partial(_fetch, call.access, query), query.archived, table.notes.append)
     pages = await anyio.to_thread.run_sync(_sort, _failed_on(call.query.failed_on, pages), call.query.order, table)
-    rows = [_row(page, table.column, table.is_descending) for page in pages[first : first + query.limit]]
+    rows = [run_row(page, table.column, table.is_descending) for page in pages[first : first + query.limit]]
     table.rows, _ = call.truncate(rows, query.limit)
     if first + len(table.rows) < len(pages):
         table.next = first + len(table.rows)
@@ -177,7 +188,7 @@ def _failed_on(node: str, pages: list[WorkflowPage]) -> list[WorkflowPage]:
     return [page for page in pages if page.state == "failed" and page.cause and page.cause.node == node]
 
 
-def _row(page: WorkflowPage, sorted_column: str = "", is_descending: bool = False) -> RunRow:
+def run_row(page: WorkflowPage, sorted_column: str = "", is_descending: bool = False) -> RunRow:
     cells = {}
     for column in run_order.table_outputs(page):
         cells[column] = _cell(page, column, is_descending if column == sorted_column else None)

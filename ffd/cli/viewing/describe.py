@@ -289,8 +289,10 @@ def _goodput_table(tasks: list[TaskPage]) -> str:
         output.Column("WAITING", lambda row: terminal.duration(row[1].waiting_ms), right=True),
         output.Column("LOST", lambda row: terminal.duration(row[1].lost_ms), right=True),
         output.Column("GOODPUT", lambda row: goodput_text(row[1]), right=True),
-        output.Column("FAILED ATTEMPTS", lambda row: failures_text(row[1].failures)),
+        output.Column("FAILED ATTEMPTS", lambda row: failures_text(row[1].failed_counts)),
     ]
+    if any(time.stopped_count for _, time in rows):
+        shown.append(output.Column("RESTARTED OR PREEMPTED", lambda row: str(row[1].stopped_count or ""), right=True))
     table = output.table(rows[:TASKS_SHOWN], shown, indent="  ") if rows else ""
     return table + _truncation_note(TASKS_SHOWN, len(rows), "tasks")
 

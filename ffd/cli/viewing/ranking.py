@@ -93,11 +93,13 @@ def _trial_table(ranking: Ranking, trials: Sequence[ItemPage]) -> str:
     by_index = {page.item: page for page in trials}
     rows = [by_index[index] for index in dict.fromkeys((*ranking.trials, *scores, *by_index))]
     names = dict.fromkeys(filter(None, (objective, *metric_names(trials)[:METRICS_SHOWN])))
+    marked = {item: f"{_rounded(value)} {incomplete_mark(objective)}" for item, value in scores.items()}
+    marked |= ranking.diverged
     columns = [
         Column("#", lambda page: str(page.item), right=True),
         *map(_variable_column, trial_means.variable_names(trials)),
         Column("STATE", lambda page: formatting.state_label(page.state)),
-        *(_metric_column(name, scores if name == objective else {}) for name in names),
+        *(_metric_column(name, marked if name == objective else {}) for name in names),
     ]
     if any(page.warning for page in ranked):
         columns.append(Column("WARNING", lambda page: page.warning))
@@ -145,10 +147,8 @@ def _setting_column(name: str) -> Column:
     return Column(terminal.cell(name), lambda setting: str(setting.values.get(name, "")), right=True)
 
 
-def _metric_column(name: str, incomplete: Mapping[int, float]) -> Column:
+def _metric_column(name: str, unranked: Mapping[int, str]) -> Column:
     def text(page: ItemPage) -> str:
-        if page.item in incomplete:
-            return f"{_rounded(incomplete[page.item])} {incomplete_mark(name)}"
-        return _rounded(page.outputs.get(name, page.progress.get(name)))
+        return unranked.get(page.item) or _rounded(page.outputs.get(name, page.progress.get(name)))
 
     return Column(terminal.cell(name), text, right=True)

@@ -141,7 +141,7 @@ def task_columns(shortens_nodes: bool = False) -> list[Column]:
     return [
         Column("TASK", lambda page: page.name + (" (finally)" if page.finally_ else "")),
         Column("STATE", lambda page: formatting.state_label(page.state), state=True),
-        Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
+        Column("SUCCEEDED", lambda page: formatting.succeeded(page.item_counts), right=True),
         Column("ATTEMPT", lambda page: str(page.attempt) if page.attempt else "", right=True),
         Column("TOOK", lambda page: formatting.run_time(page, terminal.now_ms()), right=True),
         Column("REPLICAS", formatting.gang_size, wide=True, right=True),

@@ -48,6 +48,16 @@ def copy_variables(live: LiveWorkflow, copy: SubworkflowCopy, index: int) -> dic
     return computed[index].variables
 
 
+def enclosing_values(live: LiveWorkflow, task: str) -> list[dict[str, Any]]:
+    """Return the `ItemPage.values` of each copy that contains `task`, outermost first."""
+    values = []
+    for copy in live.dag.enclosing.get(task, ()):
+        prefixes = [each.prefix for each in mapped_copies(live, copy.task)]
+        if copy.prefix in prefixes:
+            values.append(_as_binding(copy_variables(live, copy, prefixes.index(copy.prefix))))
+    return values
+
+
 def copy_state(live: LiveWorkflow, copy: SubworkflowCopy) -> str:
     """Return the state of a copy, which ends only when all of its main tasks have ended."""
     tasks = main_tasks(live, copy)

@@ -14,7 +14,10 @@ import msgspec
 from ffd.api.logs import Loss
 from ffd.core.handlers.preconditions import no_task
 from ffd.core.model import AttemptId, Item, Origin
+from ffd.core.repetitions import trial_variables
 from ffd.core.state.apply import State
+from ffd.core.trials.copies import enclosing_values, mapped_copies
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.skipped_attempts import attempt_numbers
 from ffd.daemon.queries.losses import Losses
 from ffd.daemon.queries.reads import Reads
@@ -229,15 +232,9 @@ def _subject(source: Source) -> str:
     return f"{prefix}{series.workflow}/{series.task}"
 
 
-def _variables(values: dict[str, Any]) -> dict[str, Any]:
-    """Flatten an item's `matrix` and `foreach` values. Each entry of a `foreach` map becomes a variable."""
-    element = values.get("item")
-    named: dict[str, Any] = {}
-    if isinstance(element, dict):
-        named = element
-    elif "item" in values:
-        named = {"item": element}
-    return {**values.get("matrix", {}), **named}
+def _variables(levels: list[dict[str, Any]]) -> dict[str, Any]:
+    """Merge the `matrix` and `foreach` values of an item and of the sub-workflows around it. The last level wins."""
+    return {name: value for values in levels for name, value in trial_variables(values).items()}
 
 
 def _parse_cursor(text: str) -> Position:
@@ -253,7 +250,11 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
     handle = live.row.handle
     if query.task and query.task not in live.tasks:
         raise no_task(handle, query.task, live.dag.names)
-    if query.task:
+    names = [query.task] if query.task else live.dag.names
+    if query.task in live.dag.copies:
+        names = _tasks_of_copies(live, query)
+        query = msgspec.structs.replace(query, item=-1)
+    elif query.task:
         selected = live.tasks[query.task].items
         if query.item >= len(selected) > 0:
             raise Refusal(f"{handle}/{query.task} has no item {query.item}", code="not_found", field="item")
@@ -264,7 +265,7 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
         )
         if query.attempt and not any(had):
             raise Refusal(f"{handle}/{query.task} has no attempt {query.attempt}", code="not_found", field="attempt")
-    for index, name in islice(enumerate([query.task] if query.task else live.dag.names), start.task, None):
+    for index, name in islice(enumerate(names), start.task, None):
         task = live.tasks[name]
         first = max(query.item, start.item if index == start.task else 0)
         for number in range(first, min(len(task.items), query.item + 1) if query.item >= 0 else len(task.items)):
@@ -284,7 +285,7 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
                 workflow=handle,
                 task=name,
                 item=number if live.dag.tasks[name].is_fanout else -1,
-                variables=_variables(page.values),
+                variables=_variables([*enclosing_values(live, name), page.values]),
                 reused_from="" if query.attempt else page.reused_from,
                 **fields,
             )
@@ -293,6 +294,16 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
             is_last = item.number in numbers
             was_killed, has_exited = is_last and _was_killed(item), is_last and _has_exited(item)
             yield Source(position, template, attempts, item.origin, was_killed, has_exited)
+
+
+def _tasks_of_copies(live: LiveWorkflow, query: SeriesQuery) -> list[str]:
+    """Return the tasks of the selected sub-workflow, or of its copy `query.item`. They have its curves."""
+    copies = mapped_copies(live, query.task) or list(live.dag.copies[query.task])
+    if query.item >= len(copies) > 0:
+        raise Refusal(f"{live.row.handle}/{query.task} has no item {query.item}", code="not_found", field="item")
+    if query.item >= 0:
+        copies = copies[query.item : query.item + 1]
+    return [name for copy in copies for name in copy.tasks if name in live.tasks]
 
 
 def _has_exited(item: Item) -> bool:

@@ -18,7 +18,7 @@ from ffd.core.metric_names import NOT_METRICS, distinct_metrics
 from ffd.core.repetitions import is_finite_number
 from ffd.protocol.ranking import trial_means
 from ffd.protocol.ranking.objective import find_objective, source_metric
-from ffd.protocol.ranking.trial_means import Setting
+from ffd.protocol.ranking.trial_means import NON_FINITE, Setting
 
 if TYPE_CHECKING:
     from ffd.core.pages import ItemPage
@@ -46,6 +46,7 @@ class Ranking(msgspec.Struct, frozen=True):
         averaged: The objective, or else the first metric.
         settings: Best first, if there is an objective. Empty without `mean_over` or `averaged`.
         incomplete: The finite scores of the trials that have not succeeded, best first.
+        diverged: The `nan`, `inf` or `-inf` that each unranked trial last reported for the objective, by index.
     """
 
     task: str
@@ -56,6 +57,7 @@ class Ranking(msgspec.Struct, frozen=True):
     averaged: str
     settings: list[Setting]
     incomplete: list[IncompleteScore]
+    diverged: dict[int, str] = {}
 
 
 def metric_names(trials: Sequence[ItemPage]) -> list[str]:
@@ -87,11 +89,14 @@ def rank(task: str, trials: Sequence[ItemPage], labels: Mapping[str, str]) -> Ra
     if repetitions and averaged:
         settings = trial_means.average_settings(trials, repetitions, averaged, value_of)
     incomplete = []
+    diverged = {}
     if objective:
+        scores = {page.item: _last_score(page, objective) for page in trials}
+        diverged = {item: score for item, score in scores.items() if score in NON_FINITE}
         incomplete = _incomplete_scores(trials, objective, sign, ranked[0].outputs[objective] if ranked else None)
         settings.sort(key=lambda setting: (setting.mean is None, sign * (setting.mean or 0)))
     order = [page.item for page in ranked]
-    return Ranking(task, objective, is_maximized, order, repetitions, averaged, settings, incomplete)
+    return Ranking(task, objective, is_maximized, order, repetitions, averaged, settings, incomplete, diverged)
 
 
 def last_reports(trial: ItemPage) -> dict[str, Any]:
@@ -102,6 +107,14 @@ def last_reports(trial: ItemPage) -> dict[str, Any]:
     return reports | trial.progress
 
 
+def _last_score(trial: ItemPage, objective: str) -> Any:
+    """Return the trial's output, or else the last report of the metric that feeds it."""
+    if objective in trial.outputs:
+        return trial.outputs[objective]
+    reports = last_reports(trial)
+    return reports.get(source_metric(objective, reports))
+
+
 def _incomplete_scores(
     trials: Sequence[ItemPage], objective: str, sign: int, best: float | None
 ) -> list[IncompleteScore]:
@@ -109,8 +122,7 @@ def _incomplete_scores(
     for trial in trials:
         if trial.state == "succeeded":
             continue
-        reports = last_reports(trial)
-        value: Any = trial.outputs.get(objective, reports.get(source_metric(objective, reports)))
+        value = _last_score(trial, objective)
         if is_finite_number(value):
             scores.append(IncompleteScore(trial.item, value, best is not None and sign * value < sign * best))
     return sorted(scores, key=lambda score: sign * score.value)

@@ -110,6 +110,7 @@ def _columns(workflow_columns: Sequence[Column], is_wide: bool, has_projects: bo
     project = base["PROJECT"]._replace(least=7, most=20 if is_wide else 12, worth=HIGHEST_PRIORITY, is_name=True)
     first = [
         base["RUN"]._replace(least=8, most=30 if is_wide else 16),
+        _optional(Column("TAGS", lambda run, now: ",".join(run.tags), 4, 16, worth=8)),
         *([project] if has_projects else []),
         base["STATE"],
         base["BY"]._replace(title="USER", least=4, most=16 if is_wide else 8, worth=HIGHEST_PRIORITY if is_wide else 8),
@@ -217,7 +218,8 @@ class RunTable(Table):
         fields = (row.handle, row.project, formatting.workflow(row), row.by, row.by_display_name, row.description)
         labels = {name: value for name, value in row.labels.items() if not name.startswith("ffd-")}
         values = (formatting.assigned(row.params), formatting.pairs(labels), _last_value(row, 0))
-        text = " ".join((*fields, *values, task_name(row), self.reason(row))).lower()
+        tags = [f"{row.name}@{tag}" for tag in row.tags]
+        text = " ".join((*fields, *tags, *values, task_name(row), self.reason(row))).lower()
         all_labels = formatting.pairs(row.labels).lower()
 
         def has(word: str) -> bool:

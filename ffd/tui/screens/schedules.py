@@ -42,7 +42,8 @@ def _last(page: SchedulePage, now_ms: int) -> str:
     if page.paused or not page.history:
         return page.paused
     last = page.history[0]
-    return f"{terminal.duration(now_ms - last.due_at_ms)} ago: {last.outcome} {last.workflow or last.detail}"
+    subject = ", but ".join(filter(None, (last.workflow, last.detail)))
+    return f"{terminal.duration(now_ms - last.due_at_ms)} ago: {last.outcome} {subject}"
 
 
 SCHEDULES = Listing(
@@ -52,7 +53,7 @@ SCHEDULES = Listing(
         Column("SCHEDULE", lambda page, now: page.name, 8, 24, is_name=True),
         Column("PROJECT", lambda page, now: page.project, 7, 20, is_name=True),
         Column("CRON", lambda page, now: page.timetable.text, 11, 20, worth=6),
-        Column("TIME ZONE", lambda page, now: page.timetable.timezone, 9, 20, worth=3),
+        Column("TIME ZONE", lambda page, now: "" if page.timetable.on else page.timetable.timezone, 9, 20, worth=3),
         Column("NEXT", _next, 6, 10, by=lambda page, now: page.next_at_ms),
         Column("OWNER", lambda page, now: _owner(page), 5, 16, worth=5),
         Column("LAST", _last, 24, worth=7),

@@ -44,6 +44,7 @@ class WorkflowScreen(Frame):
 
     BINDINGS = [
         *action_bindings(WORKFLOW_ACTIONS),
+        Binding("u", "upstream", "upstream run"),
         *(
             Binding(str(number), f"side('{side}')", "views", key_display="1-6", tooltip=side)
             for number, side in enumerate(VIEWS, start=1)
@@ -77,6 +78,8 @@ class WorkflowScreen(Frame):
         state = formatting.workflow(page)
         return [
             Part(state_styles.with_symbol(state), state_styles.style(state), worth=8),
+            Part(" ".join(f"@{tag}" for tag in page.tags), state_styles.KEY, worth=6),
+            Part(f"after {page.after}" if page.after else "", worth=3),
             Part(formatting.run_time(page, self.dashboard.now_ms()), worth=5),
             Part(formatting.counts(page.counts), worth=2),
             Part(terminal.fit_command(page.description, DESCRIPTION_COLUMNS), state_styles.DIM, worth=1),
@@ -102,6 +105,35 @@ class WorkflowScreen(Frame):
 
     def acted_on(self) -> WorkflowPage:
         return self.workflow
+
+    def _upstream(self) -> dict[str, str]:
+        """Map the handles of the runs that this run comes after, or reads inputs from, to their references."""
+        awaited = {handle: handle for handle in self.workflow.after_runs or (self.workflow.after,) if handle}
+        return awaited | {each.handle: str(each.workflow) for each in self.workflow.inputs}
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
+        return bool(self._upstream()) if action == "upstream" else super().check_action(action, parameters)
+
+    def action_upstream(self) -> None:
+        """Open the run that this one builds on. If there are several, ask which."""
+        runs = self._upstream()
+        first = next(iter(runs))
+
+        def open_run(handle: str) -> None:
+            self.run_worker(self._open_run(runs.get(handle or first, handle)))
+
+        if len(runs) == 1:
+            open_run(first)
+        else:
+            self.type(f"run to open: {', '.join(runs)} (default: {first})", "", open_run)
+
+    async def _open_run(self, ref: str) -> None:
+        try:
+            run = await self.feed.ask(lambda client: client.in_project(self.workflow.project).get(ref))
+        except FfdError as error:
+            self.show_error(error)
+        else:
+            self.app.push_screen(Tasks(run))
 
     def action_side(self, name: str) -> None:
         """Switch to the named view of the workflow."""

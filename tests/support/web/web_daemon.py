@@ -78,10 +78,10 @@ def write_tokens(path):
 
 
 @contextmanager
-def running(tables=None, change=None, **daemon):
+def running(tables=None, change=None, runs_schedules=False, **daemon):
     """Yield a `Daemon`. The keywords are settings of the `[daemon]` table, and `tables` are further tables.
 
-    `change` is as in `bootstrap.running`.
+    `change` and `runs_schedules` are as in `bootstrap.running`.
 
     So that one daemon serves the tests of both kinds, it accepts tokens, and also its own user without a token on its
     port, as a personal daemon does.
@@ -96,6 +96,8 @@ def running(tables=None, change=None, **daemon):
         with (
             mock.patch.object(settings.Settings, "is_shared", return_value=False),
             anyio.from_thread.start_blocking_portal() as portal,
-            portal.wrap_async_context_manager(bootstrap.running(built, change)) as started,
+            portal.wrap_async_context_manager(
+                bootstrap.running(built, change, runs_schedules=runs_schedules)
+            ) as started,
         ):
             yield Daemon(int(started.address.rpartition(":")[2]), socket)

@@ -7,6 +7,7 @@ declare namespace Api {
     tail?: string; task?: string; item?: number; state?: string; }
   interface ApprovalPage { approvers?: Array<string>; asked_at_ms?: number; by?: string; at_ms?: number;
     reason?: string; }
+  interface ArtifactFileName { name: string; }
   interface ArtifactListing { entries: Array<[string, string, number]>; }
   interface AttemptPage { attempt: number; state: string; nodes?: Array<string>; admitted_at_ms?: number;
     started_at_ms?: number; ended_at_ms?: number; cause?: Cause | null; progress?: Record<string, any>; code?: string;
@@ -25,7 +26,10 @@ declare namespace Api {
     unrecorded_gpu_hours?: number; }
   interface CodeRequest { path?: string; exclude?: Array<string>; include?: Array<string>; max_bytes?: number;
     needed_files?: Array<_NeededFile>; checkpoints?: Array<string>; }
+  interface ComparedRow { ref: string; label?: string; error?: string; run?: WorkflowPage | null;
+    trial?: ItemPage | null; best?: string; legend?: Array<string>; cells?: Record<string, OutputCell>; }
   interface ComparedRun { id: number; handle: string; project: string; state: string; }
+  interface Comparison { rows: Array<ComparedRow>; differing: Array<string>; }
   interface Difference { kind: string; name: string; a?: string; b?: string; tasks?: Array<string>; task_count?: number;
     note?: string; patch?: string; }
   interface Done { workflow: number; handle: string; state: string; duplicate?: boolean; preemptions?: Array<string>; }
@@ -122,7 +126,8 @@ declare namespace Api {
   interface RackList { racks: Array<RackPage>; }
   interface RackPage { key: string; rack?: string; block?: string; nodes?: Array<MapNode>; }
   interface Ranking { task: string; objective: string; is_maximized: boolean; trials: Array<number>;
-    mean_over: Array<string>; averaged: string; settings: Array<Setting>; incomplete: Array<IncompleteScore>; }
+    mean_over: Array<string>; averaged: string; settings: Array<Setting>; incomplete: Array<IncompleteScore>;
+    diverged?: Record<string, string>; }
   interface RepeatSummary { original: string; kept?: Array<string>; changed?: Array<string>; }
   interface ReservationPage { gpu_millis?: number; node_count?: number; gang?: string; is_recovering?: boolean;
     start_at_ms?: number; blocker?: string; blocker_count?: number; }
@@ -190,7 +195,8 @@ declare namespace Api {
     roles?: Array<GangRolePage>; fewest_replicas?: number; kept_checkpoints_bytes?: number; job_id?: string;
     gpu_numbers?: Array<number>; copy_count?: number; values_count?: number; done_values_count?: number;
     first_attempt_at_ms?: number | null; current_values?: Array<ValuePage>; failed_values?: Array<ValuePage>;
-    failed_values_count?: number; warnings?: Array<WarningPage>; warnings_count?: number; }
+    failed_values_count?: number; warnings?: Array<WarningPage>; warnings_count?: number;
+    copy_counts?: Record<string, number>; }
   interface TenantUse { tenant: string; used_millis?: number; entitled_millis?: number | null;
     quota_millis?: number | null; borrowed_millis?: number; }
   interface TimePage { running_ms?: number; starting_ms?: number; waiting_ms?: number; lost_ms?: number;

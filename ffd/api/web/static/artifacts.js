@@ -1,17 +1,18 @@
 // List and download artifacts. Their bytes only become a saved file or an image, so no HTML or SVG script can run here.
 // The daemon compares each file with its checksum before it sends a piece.
 
-import { ApiError, messageOf, parse, request, url } from "./api.js";
+import { ApiError, get, messageOf, parse, poll, request, url } from "./api.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { imageGallery, MAX_IMAGE_BYTES } from "./images.js";
-import { href } from "./router.js";
-import { card, link, note, openDialog, table, toast } from "./widgets.js";
+import { card, note, openDialog, table, toast } from "./widgets.js";
 
-/** @typedef {{run: number, task: string, item: number, name: string, uri: string, size?: number, remark?: string}} Artifact */
+/** @typedef {{run: number, task: string, item: number, isOfFanout?: boolean, name: string, uri: string, size?: number, remark?: string}} Artifact */
 /** A file of an artifact. Its path is empty if it is the whole artifact. @typedef {{path: string, size: number, read: () => Promise<Blob>}} Entry */
 
 const MAX_DOWNLOAD_BYTES = 2 ** 31; // The browser holds a whole file before it saves it.
+const MAX_READ_TASKS = 20; // fan-outs and unsuccessful tasks, each of which takes a request
+const MAX_READ_ITEMS = 200; // of each
 const MAX_LISTED_FILES = 500;
 const MAX_SEARCHED_COUNT = 50; // of the artifacts that are searched for images
 const MAX_SEARCHED_BYTES = 2 ** 26; // of all stored artifacts that are searched, because their files share blobs
@@ -31,23 +32,44 @@ function artifactsIn(run, task, item, outputs = {}) {
     .map(([name, { uri, size }]) => ({ run, task, item, name, uri, size }));
 }
 
-/** @param {import("./run-data.js").RunData} data */
-export function artifactsOfRun({ run, tasks }) {
-  const artifacts = tasks.flatMap((task) => (task.fanout ? [] : artifactsIn(run.id, task.name, 0, task.outputs)));
-  const others = tasks.filter((task) => task.fanout || task.state === "failed").slice(0, 20);
-  const links = others.map((task) => [" ", link(href(["runs", run.id, "tasks", task.name], { tab: "artifacts" }), task.name)]);
-  return [
-    artifactsCard(run, artifacts),
-    others.length > 0 && note("Items of a fan-out and failed tasks list their artifacts on their own pages:", links),
-  ];
+/** @param {Artifact} artifact */
+function sourceOf({ task, item, isOfFanout }) {
+  return isOfFanout ? `${task}[${item}]` : task;
 }
 
-/** @param {Api.WorkflowPage} run @param {string} task @param {Api.ItemPage} [item] */
-export function artifactsOfItem(run, task, item) {
-  const index = item?.item ?? 0;
-  const failures = (item?.failure_artifacts ?? []).map(({ attempt, rank = 0, uri = "", ...rest }) =>
-    ({ ...rest, run: run.id, task, item: index, uri, remark: ` (failed attempt ${attempt}, rank ${rank})` }));
-  return artifactsCard(run, [...artifactsIn(run.id, task, index, item?.outputs), ...failures]);
+/** List the artifacts of a run, as `ffd artifact ls` does. @param {AbortSignal} signal @param {() => import("./run-data.js").RunData} current */
+export function artifactsPanel(signal, current) {
+  const content = h("div");
+  const { errors, refresh } = poll(signal, async () => {
+    const { run, tasks } = current();
+    const itemized = tasks.filter((task) => task.opened_at_ms && !task.copy_count && (task.fanout || (task.attempt && task.state !== "succeeded")));
+    const unread = itemized.slice(MAX_READ_TASKS);
+    const artifacts = [];
+    for (const task of tasks.filter((each) => !unread.includes(each))) {
+      if (!task.fanout) artifacts.push(...artifactsIn(run.id, task.name, 0, task.outputs));
+      if (!itemized.includes(task)) continue;
+      /** @type {Api.ItemList} */
+      const { items, next } = await get(url`workflows/${run.id}/tasks/${task.name}/items`, { limit: MAX_READ_ITEMS }, signal);
+      for (const item of items) artifacts.push(...itemArtifacts(run, item).map((each) => ({ ...each, isOfFanout: task.fanout })));
+      if (next !== null) unread.push(task);
+    }
+    patch(content, (artifacts.length > 0 || !unread.length) && artifactsCard(run, artifacts),
+      unread.length > 0 && note(`Not all artifacts of ${format.some(unread.map((task) => task.name))} are listed. Open an item, or use ffd artifact ls.`));
+    return Infinity;
+  });
+  return { element: h("div", {}, errors, content), refresh };
+}
+
+/** @param {Api.WorkflowPage} run @param {Api.ItemPage} item @returns {Artifact[]} */
+function itemArtifacts(run, { task, item, outputs, failure_artifacts = [] }) {
+  const failures = failure_artifacts.map(({ attempt, rank = 0, uri = "", ...rest }) =>
+    ({ ...rest, run: run.id, task, item, uri, remark: ` (failed attempt ${attempt}, rank ${rank})` }));
+  return [...artifactsIn(run.id, task, item, outputs), ...failures];
+}
+
+/** @param {Api.WorkflowPage} run @param {Api.ItemPage} [item] */
+export function artifactsOfItem(run, item) {
+  return artifactsCard(run, item ? itemArtifacts(run, item) : []);
 }
 
 /** @param {Api.WorkflowPage} run @param {Artifact[]} artifacts */
@@ -66,7 +88,7 @@ function artifactsList(artifacts) {
   const location = (each) => [h("code", { class: "value", title: each.uri }, each.uri), refusals.has(each) && h("div", { class: "detail", style: "white-space: normal" }, refusals.get(each))];
   const draw = () => patch(list, table(artifacts, [
     ["Artifact", (each) => [h("b", {}, each.name), each.remark]],
-    ["Task", (each) => each.task],
+    ["Task", sourceOf],
     ["Size", (each) => typeof each.size === "number" && format.size(each.size), "number"],
     ["Location", location, "muted"],
     ["", (each) => READABLE_URI.test(each.uri) && !refusals.has(each) && downloadButton(() => open(each)), "number"],
@@ -92,7 +114,7 @@ async function* possibleImages(artifacts, list) {
     for (const file of await list(artifact)) {
       const isNameless = isStored && !file.path;
       if (file.size > MAX_IMAGE_BYTES || !(isNameless || IMAGE_NAME.test(file.path || artifact.uri))) continue;
-      const caption = [artifact.task, artifact.name, file.path].filter(Boolean).join("/") + (artifact.remark ?? "");
+      const caption = [sourceOf(artifact), artifact.name, file.path].filter(Boolean).join("/") + (artifact.remark ?? "");
       yield { caption, read: file.read };
     }
   }
@@ -112,7 +134,11 @@ export function downloadButton(work) {
 /** Download a file, or list the files of a directory. @param {Artifact} artifact */
 async function open(artifact) {
   const files = await filesOf(artifact);
-  if (files[0]?.path === "") return save(files[0], artifact.name);
+  if (files[0]?.path === "") {
+    /** @type {Api.ArtifactFileName} */
+    const { name } = await get(url`workflows/${artifact.run}/tasks/${artifact.task}/artifact/name`, { name: artifact.name });
+    return save(files[0], name);
+  }
   const list = table(files.slice(0, MAX_LISTED_FILES), [
     ["File", (file) => file.path, "wrap"],
     ["Size", (file) => format.size(file.size), "number"],

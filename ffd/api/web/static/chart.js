@@ -6,12 +6,14 @@ import { swatch } from "./widgets.js";
 
 /**
  * `gaps` are the indexes of the points before which the line is broken. `totalCount` counts the points before downsampling.
+ * The lines of a `group` share one entry of the legend.
  * @typedef {{xs: number[], ys: number[], gaps?: number[]}} Points
- * @typedef {Points & {label: string, color: string, totalCount?: number, smoothed?: Points}} Line
+ * @typedef {Points & {label: string, group?: string, color: string, totalCount?: number, smoothed?: Points}} Line
  */
 /** @typedef {{range?: [number, number], isLog?: boolean, fromZero?: boolean, formatX?: (x: number) => string}} Options */
 
-const [HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [260, 56, 18, 12, 26];
+const [HEIGHT, MIN_LEFT, RIGHT, TOP, BOTTOM] = [260, 56, 18, 12, 26];
+const DIGIT_WIDTH = 7.5;
 const MAX_LEGEND_ENTRIES = 10;
 const CURSOR_STOPS = 50;
 
@@ -37,7 +39,7 @@ function logTicks(low, high) {
 export function tickText(value) {
   const [divisor, suffix] = Math.abs(value) >= 1e6 ? [1e6, "M"] : [1e3, "k"];
   const isRound = Math.abs(value) >= 1e3 && Math.abs(value) < 1e9 && value % (divisor / 100) === 0;
-  return isRound ? `${value / divisor}${suffix}` : Math.abs(value) >= 1e9 ? value.toExponential() : format.rounded(value, 8);
+  return isRound ? `${value / divisor}${suffix}` : Math.abs(value) >= 1e9 ? value.toExponential() : format.rounded(value, 14);
 }
 
 /** Return the ends of an axis that has room for all values. @param {number[]} values @returns {[number, number]} */
@@ -57,6 +59,7 @@ export class Chart {
   /** @type {[number, number]} */
   #range = [0, 1];
   #width = 0;
+  #left = MIN_LEFT; // the room for the labels of the y axis
   /** The cursor and the start of a drag, as fractions of the x axis. @type {number | undefined} */
   #cursor;
   /** @type {number | undefined} */
@@ -94,14 +97,14 @@ export class Chart {
 
   /** @param {number} fraction */
   #pixelAt(fraction) {
-    return LEFT + fraction * (this.#width - LEFT - RIGHT);
+    return this.#left + fraction * (this.#width - this.#left - RIGHT);
   }
 
   /** @param {HTMLElement} plot */
   #listen(plot) {
     /** @param {PointerEvent} event */
     const fractionOf = (event) =>
-      Math.max(0, Math.min(1, (event.clientX - plot.getBoundingClientRect().left - LEFT) / (this.#width - LEFT - RIGHT)));
+      Math.max(0, Math.min(1, (event.clientX - plot.getBoundingClientRect().left - this.#left) / (this.#width - this.#left - RIGHT)));
     plot.onpointermove = (event) => this.#moveCursor(fractionOf(event));
     plot.onpointerleave = plot.onpointercancel = plot.onblur = () => this.#moveCursor((this.#dragStart = undefined));
     plot.ondblclick = () => this.onZoom?.(undefined);
@@ -144,9 +147,11 @@ export class Chart {
     const [low, high] = [fromZero && !least ? 0 : least - (most - least) / 25, most + (most - least) / 25];
     const x = (/** @type {number} */ value) => this.#pixelAt((value - from) / (to - from));
     const y = (/** @type {number} */ value) => TOP + ((high - scale(value)) / (high - low)) * (HEIGHT - TOP - BOTTOM);
-    const yAxis = (isLog ? logTicks(low, high) : ticks(low, high, 5)).map((value) => [
-      svg("line", { x1: LEFT, x2: this.#width - RIGHT, y1: y(value), y2: y(value) }),
-      svg("text", { x: LEFT - 8, y: y(value) + 4, "text-anchor": "end" }, tickText(value)),
+    const yTicks = isLog ? logTicks(low, high) : ticks(low, high, 5);
+    this.#left = Math.max(MIN_LEFT, ...yTicks.map((value) => 12 + DIGIT_WIDTH * tickText(value).length));
+    const yAxis = yTicks.map((value) => [
+      svg("line", { x1: this.#left, x2: this.#width - RIGHT, y1: y(value), y2: y(value) }),
+      svg("text", { x: this.#left - 8, y: y(value) + 4, "text-anchor": "end" }, tickText(value)),
     ]);
     const xAxis = ticks(from, to, Math.max(2, this.#width / 110)).filter(Number.isInteger).map((value) =>
       svg("text", { x: x(value), y: HEIGHT - 6, "text-anchor": "middle" }, formatX(value)));
@@ -154,7 +159,7 @@ export class Chart {
       line.smoothed && svg("path", { class: "raw", d: pathOf(line, x, y) }),
       svg("path", { d: pathOf(line.smoothed ?? line, x, y) }),
       svg("path", { d: nonFiniteStarts(line).map((at) => `M${x(at) - 3} 3l6 6m0-6l-6 6`).join("") })));
-    const box = { x: LEFT - 4, width: Math.max(0, this.#width - LEFT - RIGHT + 8), height: HEIGHT - BOTTOM };
+    const box = { x: this.#left - 4, width: Math.max(0, this.#width - this.#left - RIGHT + 8), height: HEIGHT - BOTTOM };
     patch(this.#picture, yAxis, xAxis, svg("svg", { ...box, viewBox: `${box.x} 0 ${box.width} ${box.height}` }, curves));
     this.#drawLegend(visible);
     this.element.dataset.points = String(visible.length);
@@ -164,14 +169,19 @@ export class Chart {
   #drawLegend(visible) {
     const lines = this.#lines;
     const [drawn, total] = [format.sum(lines.map((line) => line.xs.length)), format.sum(lines.map((line) => line.totalCount ?? 0))];
+    const entries = [...new Map(lines.map((line) => [line.group ? line.color + line.group : line, line])).values()].map(({ color, label, group }) => {
+      const count = group ? lines.filter((line) => line.color === color && line.group === group).length : 1;
+      return { color, label: count > 1 ? `${group} (${count} curves)` : label };
+    });
+    const shown = lines[0]?.group ? entries : entries.slice(0, MAX_LEGEND_ENTRIES);
     const remarks = [
-      lines.length > MAX_LEGEND_ENTRIES && `and ${lines.length - MAX_LEGEND_ENTRIES} more`,
+      entries.length > shown.length && `and ${entries.length - shown.length} more`,
       total > drawn && `${format.number(drawn)} of ${format.number(total)} points`,
       !visible.every(Number.isFinite) && "× marks the start of NaN or infinite values",
       this.#options.isLog && visible.some((value) => value <= 0) && "values up to 0 are not drawn",
     ];
     patch(this.#legend,
-      lines.slice(0, MAX_LEGEND_ENTRIES).map((line) => h("span", { title: line.label }, swatch(line.color), line.label)),
+      shown.map(({ color, label }) => h("span", { title: label }, swatch(color), label)),
       h("span", { class: "muted" }, remarks.filter(Boolean).join(" · ")));
   }
 

@@ -147,22 +147,31 @@ async function readSource(source, params, signal) {
   return result;
 }
 
+/** Name a compared run or trial, all of whose curves have one color. @param {Source} source */
+function groupOf({ prefix, task, item, suffix }) {
+  return `${prefix}${item === undefined ? "" : `/${task}[${item}]`} ${suffix}`.trim();
+}
+
 /** @param {Api.JsonSeries} series */
 function labelOf({ task, item }) {
   return item < 0 ? task : `${task}[${item}]`;
 }
 
-/** Label the series, and give each item the same color in every chart. @param {Result[]} results */
+/**
+ * Label the series, and give each item the same color in every chart. A sub-workflow repeats its tasks' series.
+ * @param {Result[]} results
+ */
 function linesOf(results) {
   /** @type {Map<string, number>} */
   const numbers = new Map();
-  return results.flatMap(({ source, series }) => series.map((each) => {
+  const lines = results.flatMap(({ source, series }) => series.map((each) => {
     const label = [source.prefix, labelOf(each)].filter(Boolean).join("/");
     if (!numbers.has(label)) numbers.set(label, numbers.size);
     return {
-      key: `${source.run}/${labelOf(each)}/${each.name}`,
+      key: `${source.color}/${source.run}/${labelOf(each)}/${each.name}`,
       name: each.name,
       label: [label, format.pairs(each.variables), source.suffix].filter(Boolean).join(" "),
+      group: source.color && groupOf(source),
       color: source.color ?? color(numbers.get(label) ?? 0),
       xs: each.steps.map(Number),
       ys: each.values.map((value) => (value === "inf" ? Infinity : value === "-inf" ? -Infinity : Number(value))),
@@ -170,4 +179,5 @@ function linesOf(results) {
       totalCount: each.point_count,
     };
   }));
+  return [...new Map(lines.map((line) => [line.key, line])).values()];
 }

@@ -8,7 +8,8 @@ import { card, note } from "./widgets.js";
 const SHOWN_TASKS_COUNT = 3;
 /** @type {Record<string, string>} */
 const TITLES = {
-  param: "Parameter", definition: "Definition", file: "File", package: "Package", image: "Image", input: "Input", attempts: "Attempts", gpu: "GPU",
+  param: "Parameter", definition: "Definition", file: "File", package: "Package", image: "Image", input: "Input", variable: "Variable",
+  attempts: "Attempts", gpu: "GPU",
 };
 /** @type {Record<string, string>} */
 const TONES = { "-": "bad", "+": "good" };

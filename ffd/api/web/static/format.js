@@ -56,6 +56,11 @@ export function countsText(counts) {
   return orderedCounts(counts).map(([state, count]) => `${number(count)} ${stateLabel(state)}`).join(", ");
 }
 
+/** Count a task's listed items, which are the copies of a sub-workflow that fans out. @param {Api.TaskPage} task */
+export function itemCounts(task) {
+  return task.copy_counts ?? task.counts ?? {};
+}
+
 /** Format the progress of a task's work queue, or return "" if it has none. @param {Api.TaskPage} task */
 export function doneValues(task) {
   return task.values_count ? `${number(task.done_values_count ?? 0)} of ${counted(task.values_count, "value")} done` : "";
@@ -171,6 +176,12 @@ export function json(given) {
 /** @param {Record<string, unknown>} [values] */
 export function pairs(values = {}) {
   return Object.entries(values).map(([name, each]) => `${name}=${value(each)}`).join(", ");
+}
+
+/** Cut out the middle of a long text, because paths and commands often differ only at their ends. @param {string} text @param {number} count */
+export function cutInMiddle(text, count) {
+  const startCount = Math.floor(count / 3);
+  return text.length <= count ? text : `${text.slice(0, startCount)}…${text.slice(startCount + 1 - count)}`;
 }
 
 /** @param {readonly string[]} [names] */

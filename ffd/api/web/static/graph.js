@@ -118,7 +118,7 @@ function node(run, { tasks, column, y }) {
   const [task] = tasks;
   const isGroup = tasks.length > 1;
   /** @type {Record<string, number>} */
-  const counts = isGroup ? {} : (task.counts ?? {});
+  const counts = isGroup ? {} : format.itemCounts(task);
   if (isGroup) for (const { state } of tasks) counts[state] = (counts[state] ?? 0) + 1;
   const state = (isGroup && STATE_PRECEDENCE.find((each) => counts[each])) || task.state;
   const isStack = isGroup || task.fanout;

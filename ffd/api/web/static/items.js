@@ -5,13 +5,13 @@ import { Selection } from "./compare.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { hasObjective, inRankedOrder, rankingCard, readRanking } from "./ranking.js";
-import { go, href, numberParam, param } from "./router.js";
+import { go, href, hrefWith, numberParam, param } from "./router.js";
 import { badge, card, incompleteCell, link, menu, note, table, valueCell } from "./widgets.js";
 
 /**
- * A column. `key` names it in the URL, and `value` sorts it.
+ * A column. `key` names it in the URL, and `value` sorts it. An extra one is shown only on request.
  * @typedef {{key: string, title: import("./dom.js").Child, value: (item: Api.ItemPage) => unknown,
- *   cell: (item: Api.ItemPage) => import("./dom.js").Child, className?: string}} Field
+ *   cell: (item: Api.ItemPage) => import("./dom.js").Child, className?: string, isExtra?: boolean}} Field
  */
 
 const PAGE_COUNT = 50;
@@ -19,7 +19,7 @@ const READ_COUNT = 1_000;
 const MAX_SORTED_ITEMS = 10_000;
 const MAX_ITEMS_WITH_METRICS = 1_000; // The last metrics of a finished item come from the event log.
 const REFRESH_MS = 5_000;
-const MAX_VALUE_COLUMNS = 8; // of variables, of outputs, and of metrics
+const MAX_VALUE_COLUMNS = 8; // of outputs, and of metrics
 const NOT_METRICS = ["step", "total", "status"];
 /** @type {unknown[]} */
 const NO_VALUES = [undefined, null, "", "nan", "inf", "-inf"];
@@ -38,13 +38,14 @@ export function itemsPanel(signal, subject) {
   const isOrdered = () => Boolean(sort || ranking?.objective);
 
   function draw() {
-    const states = format.orderedCounts(subject.task.counts);
+    const states = format.orderedCounts(format.itemCounts(subject.task));
     /** @type {[string, string][]} */
     const options = states.map(([state, count]) => [state, `${format.stateLabel(state)} (${format.number(count)})`]);
     const onchange = (/** @type {{target: HTMLInputElement}} */ event) => go({ first: event.target.value });
     /** @param {string} text @param {number} start */
     const turn = (text, start) => h("button", { type: "button", "data-key": text, onclick: () => go({ first: start }) }, text);
-    const fields = fieldsOf(subject, page, ranking);
+    const all = fieldsOf(subject, page, ranking);
+    const fields = all.filter((field) => !field.isExtra || param("all"));
     const by = fields.find((field) => field.key === sort) ?? fields[0];
     let rows = page.items;
     if (sort) rows = sorted(rows, by, Boolean(param("desc")));
@@ -58,7 +59,9 @@ export function itemsPanel(signal, subject) {
       h("div", { class: "filters" },
         menu("State", "state", [["", "any"], ...options], param("state"), { first: "" }),
         !isOrdered() && h("label", { class: "field" }, "From item", h("input", { name: "first", type: "number", min: 0, value: first, onchange })),
-        h("div", { class: "buttons" }, selection.button())),
+        h("div", { class: "buttons" },
+          all.length > fields.length && link(hrefWith({ all: true }), `Show ${format.counted(all.length - fields.length, "more column")}`, "button"),
+          selection.button())),
       sort && page.next !== null && note(`Only the first ${format.number(page.items.length)} items are sorted. To sort all, use ffd items --sort.`),
       card("", table(rows, [[h("span", { class: "hidden-label" }, "Select"), box, "select"], ...fields.map(sortableColumn)],
         { key: (item) => item.item, name: "items", none: "There are no such items." })),
@@ -95,7 +98,8 @@ function fieldsOf({ run, task }, { items, redundant_metrics = [] }, ranking) {
   /** @param {(item: Api.ItemPage) => Record<string, unknown> | undefined} read */
   const namesIn = (read) => [...new Set(items.flatMap((item) => Object.keys(read(item) ?? {})))];
   /** @param {string} kind @param {string[]} names @param {(item: Api.ItemPage, name: string) => unknown} read @returns {Field[]} */
-  const group = (kind, names, read) => names.filter((name, index) => index < MAX_VALUE_COLUMNS || `${kind}.${name}` === param("sort")).map((name) => ({
+  const group = (kind, names, read) => names.map((name, index) => ({
+    isExtra: kind === "result" && index >= MAX_VALUE_COLUMNS && `${kind}.${name}` !== param("sort"),
     key: `${kind}.${name}`,
     title: h("span", { class: "verbatim" }, name),
     value: (item) => read(item, name),
@@ -103,7 +107,9 @@ function fieldsOf({ run, task }, { items, redundant_metrics = [] }, ranking) {
   }));
   const objective = ranking?.objective ?? "";
   const outputs = [...new Set([objective, ...namesIn((item) => item.outputs)])].filter(Boolean);
+  /** @type {Map<number, number | string>} */
   const incomplete = new Map(ranking?.incomplete.map(({ item, value }) => [item, value]));
+  for (const [item, value] of Object.entries(ranking?.diverged ?? {})) incomplete.set(Number(item), value);
   /** @param {Field} field @returns {Field} */
   const withIncomplete = (field) => (field.key !== `result.${objective}` ? field
     : { ...field, cell: (item) => (incomplete.has(item.item) ? incompleteCell(incomplete.get(item.item), objective) : field.cell(item)) });

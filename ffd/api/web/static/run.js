@@ -2,7 +2,7 @@
 
 import { Permissions, approvalCards, runButtons, taskButtons } from "./actions.js";
 import { ApiError, get, poll, url } from "./api.js";
-import { artifactsOfRun } from "./artifacts.js";
+import { artifactsPanel } from "./artifacts.js";
 import { curvesPanel, sourcesOfRun } from "./curves.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
@@ -13,7 +13,7 @@ import { isOutdated, readTasks, runHref } from "./run-data.js";
 import { sourcePanel } from "./source.js";
 import { taskPanel } from "./task.js";
 import { timeline } from "./timeline.js";
-import { badge, card, copyButton, empty, facts, link, note, progressBar, ready, table, tabs, toast, tone, valuesCard } from "./widgets.js";
+import { badge, card, copyButton, empty, facts, link, note, progressBar, ready, table, tabs, tagChips, toast, tone, valuesCard } from "./widgets.js";
 
 /** @typedef {import("./run-data.js").RunData} RunData */
 /** @typedef {{element: HTMLElement, draw: (data: RunData) => void}} Panel */
@@ -131,14 +131,26 @@ function title(run, taskName, buttons) {
     h("p", { class: "crumbs" }, link("#/runs", "Runs"), link(href(["runs"], { project: run.project }), run.project)),
     h("div", { class: "title" },
       h("h1", {}, taskName ? link(runHref(run), run.handle) : run.handle),
+      tagChips(run),
       badge(format.runState(run)),
       copyButton(run.handle, "Copy name"),
       run.archived && h("span", { class: "chip" }, "archived (read-only)"),
       h("div", { class: "buttons" }, buttons)),
     h("p", { class: "subtitle" }, summary.filter(Boolean).join(" · ")),
+    origins(run),
     run.warning && h("p", { class: "notice" }, `Warning: ${run.warning}`),
     (run.doubts ?? []).slice(1).map(doubtNotice), // `warning` has the first one, and only counts the others.
     expiry(run));
+}
+
+/** Link to the schedule that started a run, the runs that it comes after, and those that its inputs came from. @param {Api.WorkflowPage} run */
+function origins({ project, labels = {}, after, after_state, after_runs = after ? [after] : [], inputs = [] }) {
+  const lines = [
+    labels.schedule && ["Schedule: ", link(href(["schedules"], { name: labels.schedule, of: project }), labels.schedule)],
+    ...after_runs.map((one) => ["After: ", link(href(["runs", one], { project }), one), one === after && ` (${after_state})`]),
+    ...inputs.map((one) => [`Input: ${one.reference} from `, link(href(["runs", one.workflow]), one.handle), ` by ${one.by}`]),
+  ].filter(Boolean);
+  return lines.length > 0 && h("p", { class: "subtitle origins" }, lines.map((line) => h("span", {}, line)));
 }
 
 /** Show a doubt about a result, after its task and items. @param {Api.DoubtPage} doubt */
@@ -184,17 +196,18 @@ function explanation({ run, tasks }, why, taskName) {
 function runPanel(signal, first) {
   let data = first;
   const tab = Object.hasOwn(TABS, param("tab")) ? param("tab") : "overview";
+  const artifacts = tab === "artifacts" ? artifactsPanel(signal, () => data) : undefined;
   const content = tab === "curves" ? curvesPanel(signal, () => sourcesOfRun(data.run, data.tasks))
-    : tab === "source" ? sourcePanel(signal, data.run) : h("div");
+    : tab === "source" ? sourcePanel(signal, data.run) : artifacts?.element ?? h("div");
   const element = h("div", {}, tabs(TABS, tab, (name) => runHref(data.run, name)), tab === "overview" && rankingPanel(signal, () => data), content);
   return {
     element,
     draw(next) {
-      const isNew = !content.firstChild || next.tasks !== data.tasks;
+      const isNew = next.tasks !== data.tasks;
       data = next;
       if (tab === "overview") patch(content, overview(data));
       if (tab === "timeline") patch(content, taskTimeline(data));
-      if (tab === "artifacts" && isNew) patch(content, artifactsOfRun(data));
+      if (isNew) artifacts?.refresh();
     },
   };
 }
@@ -223,7 +236,7 @@ function overview(data) {
   const list = table(shown, [
     ["Task", (task) => link(href(["runs", run.id, "tasks", task.name]), task.name, "strong")],
     ["State", (task) => badge(task.state)],
-    shown.some((task) => task.fanout || task.replicas) && ["Items", (task) => (task.fanout ? Boolean(task.started_at_ms) && progressBar(task.counts) : (task.replicas ?? 1) > 1 && `${task.replicas} replicas`), "wide"],
+    shown.some((task) => task.fanout || task.replicas) && ["Items", (task) => (task.fanout ? Boolean(task.started_at_ms || task.copy_count) && progressBar(format.itemCounts(task)) : (task.replicas ?? 1) > 1 && `${task.replicas} replicas`), "wide"],
     shown.some(format.doneValues) && ["Work queue", format.doneValues],
     shown.some(gpu) && ["GPU use", gpu, "number wide"],
     ["Took", format.took, "number"],
@@ -232,9 +245,7 @@ function overview(data) {
   const details = facts([
     ["ID", String(run.id)],
     ["Project", run.project],
-    ["After", (run.after_runs ?? []).map((one) => (one === run.after ? `${one} (${run.after_state})` : one)).join(", ")],
     ["Awaited files", run.after_files ?? ""],
-    ["Inputs", run.inputs?.map((one) => h("div", {}, `${one.reference} from `, link(href(["runs", one.workflow]), one.handle), ` by ${one.by}`))],
     ["Priority", String(run.priority ?? 500)],
     ["Submitted", format.timestamp(run.accepted_at_ms)],
     ["Ended", format.timestamp(run.ended_at_ms)],

@@ -1,6 +1,6 @@
 // The list of runs, with its filters, its order, its columns of params and outputs, and the selection to act on.
 
-import { get, parse, poll, request, url } from "./api.js";
+import { get, messageOf, parse, poll, request, url } from "./api.js";
 import { bulkButtons, MAX_SELECTED } from "./bulk.js";
 import { Selection } from "./compare.js";
 import { denialOf } from "./dialogs.js";
@@ -8,7 +8,7 @@ import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { go, href, hrefWith, numberParam, param, query, remember } from "./router.js";
 import { defaultColumns, differ, nameOf, SCORE, scoreOf, valueColumns, valueOf } from "./run-columns.js";
-import { badge, card, checkbox, link, markedCell, menu, note, progressBar, ready, table, tone, valueCell } from "./widgets.js";
+import { badge, card, checkbox, link, markedCell, menu, note, progressBar, ready, table, tagChips, toast, tone, valueCell } from "./widgets.js";
 
 /** @typedef {import("./widgets.js").Column<Api.RunRow>} Column */
 /**
@@ -171,6 +171,7 @@ function filters() {
     inputs,
     menu("State", "state", [["", "any"], ["waiting", "waiting to start"], ...STATES.map((state) => /** @type {[string, string]} */ ([state, state]))], param("state")),
     h("button", {}, "Filter"),
+    h("button", { type: "button", onclick: () => get("whoami", {}).then(({ name }) => go({ ...FIRST_PAGE, user: name }), (error) => toast(messageOf(error))) }, "My runs"),
     checkbox("Archived", Boolean(param("archived")), () => form.requestSubmit(), { name: "archived", value: "true" }));
   form.state.onchange = () => form.requestSubmit();
   form.onsubmit = (event) => {
@@ -260,6 +261,7 @@ function runCell(run, reason, labels, shown) {
   return [
     h("div", { class: "row-line" },
       h("a", { href: href(["runs", run.id]), class: "strong", title: run.handle }, run.handle),
+      tagChips(run),
       labels.slice(0, MAX_LABELS).map((label) => filterLink("label", label, "chip")),
       moreLabels.length > 0 && h("small", { title: moreLabels.join("\n") }, `+${moreLabels.length}`),
       remark(texts.join(" · "))),

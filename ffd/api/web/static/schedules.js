@@ -52,7 +52,8 @@ function schedulesTable(schedules, denials, done) {
   };
   return table(schedules, [
     ["Schedule", ({ name, project }) => [link(href(["schedules"], { name, of: project }), name, "strong"), detail(project)]],
-    ["Times", ({ timetable }) => [h("code", {}, timetable.cron || `on ${timetable.on}`), detail(timetable.timezone)]],
+    ["Times", ({ timetable: { on, cron, timezone }, project }) =>
+      (on ? ["each success of ", link(href(["runs"], { name: on, project }), on)] : [h("code", {}, cron), detail(timezone)])],
     ["Next", (each) => (each.paused ? [badge("suspended", "paused"), detail(each.paused)] : format.timestamp(each.next_at_ms) || (each.timetable.on ? "on success" : "only by hand")), "wrap"],
     ["Last", ({ history, project }) => history?.[0] && [outcome(history[0], project), detail(format.ago(history[0].due_at_ms))], "wrap"],
     ["Owner", (each) => format.user(each.owner, each.owner_display_name), "wide"],
@@ -62,7 +63,8 @@ function schedulesTable(schedules, denials, done) {
 
 /** @param {Api.ScheduleRun} entry @param {string} project */
 function outcome(entry, project) {
-  return entry.workflow ? link(refHref(entry.workflow, { project }), entry.workflow) : [entry.outcome, entry.detail].filter(Boolean).join(": ");
+  if (!entry.workflow) return [entry.outcome, entry.detail].filter(Boolean).join(": ");
+  return [link(refHref(entry.workflow, { project }), entry.workflow), entry.detail && `, but ${entry.detail}`];
 }
 
 /** @param {Api.ScheduleReply} schedule */

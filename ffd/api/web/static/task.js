@@ -54,7 +54,7 @@ export function taskPanel(signal, data, name, buttons) {
     patch(heading,
       h("h2", {}, task.fanout && index !== undefined ? [link(taskHref(run, name), name), `[${index}]`] : name),
       (item || !task.fanout || index === undefined) && badge((item ?? task).state),
-      h("span", { class: "muted" }, index === undefined ? [format.countsText(task.counts), format.doneValues(task)].filter(Boolean).join(" · ")
+      h("span", { class: "muted" }, index === undefined ? [format.countsText(format.itemCounts(task)), format.doneValues(task)].filter(Boolean).join(" · ")
         : item && [format.pairs(format.variables(item)), format.progress(progress), format.doneValues(task)].filter(Boolean).join(" · ")),
       h("div", { class: "buttons" }, (item || index === undefined) && buttons(subject)));
     // A run with one task opens on a log, which does not show that the service of another gang role has restarted.
@@ -64,7 +64,7 @@ export function taskPanel(signal, data, name, buttons) {
     else if (tab === "logs" && subject.failedRanks) drawLog(subject.failedRanks);
     if (tab === "details") patch(content, details(subject, program, trackers));
     if (tab === "attempts") patch(content, attempts(subject));
-    if (tab === "artifacts") patch(content, artifactsOfItem(run, name, item));
+    if (tab === "artifacts") patch(content, artifactsOfItem(run, item));
     if (tab === "use" && item) patch(content, measuredUse(item));
   }
 
@@ -114,7 +114,7 @@ export function taskPanel(signal, data, name, buttons) {
       const position = tasks.findIndex((each) => each.name === name);
       const task = tasks[position] ?? subject.task;
       if (task.state !== subject.task.state || task.attempt !== subject.task.attempt
-        || format.countsText(task.counts) !== format.countsText(subject.task.counts)) reader?.refresh();
+        || format.countsText(format.itemCounts(task)) !== format.countsText(format.itemCounts(subject.task))) reader?.refresh();
       Object.assign(subject, { run, task });
       const neighbors = tasks.slice(Math.max(0, position - NEIGHBORS_COUNT), position + NEIGHBORS_COUNT);
       patch(sidebar, link(runHref(run), "← Overview", "muted"), neighbors.map((each) =>
@@ -144,6 +144,7 @@ function details({ run, task, item }, program, trackers) {
   const hung = item?.attempts?.filter(({ cause }) => cause?.hang && cause.hang.kind !== "unknown").at(-1);
   const hasVerdict = page.cause?.hang && page.cause.hang.kind !== "unknown";
   const time = page.time;
+  const { preempted, ...failures } = time?.failures ?? {};
   const parts = time && { running: time.running_ms, starting: time.starting_ms, waiting: time.waiting_ms, lost: time.lost_ms };
   const roles = (page.roles ?? []).map(({ name, replicas = 1, request, is_service, is_per_item }) =>
     h("div", {}, `${name}${is_service ? " (service)" : ""}: ${is_per_item ? "per item, each" : `${replicas} ×`} (${request})`));
@@ -162,7 +163,8 @@ function details({ run, task, item }, program, trackers) {
       ["Nodes", format.some(page.nodes, 8)],
       ["Time", parts && Object.entries(parts).map(([what, ms]) => `${format.duration(ms)} ${what}`).join(", ")
         + (task.fanout && !item ? " (sum of all items)" : "")],
-      ["Failed attempts", Object.entries(time?.failures ?? {}).map(([cause, count]) => `${count} ${cause}`).join(", ")],
+      ["Failed attempts", Object.entries(failures).map(([cause, count]) => `${count} ${cause}`).join(", ")],
+      ["Stopped attempts", preempted && `${preempted} restarted or preempted`],
       ["Next retry", item?.state === "backoff" && format.timestamp(item.retry_at_ms)],
       ["Speed", item && format.speed(item)],
       ["Last log line", format.ago(item?.activity?.logged_at_ms)],

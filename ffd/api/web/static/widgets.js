@@ -20,7 +20,8 @@ const STATES = {
 };
 const COLORS_COUNT = 10;
 const INCOMPLETE_HINT = "The last report of a job or trial that has not succeeded";
-const CELL_CHARS = 200;
+const CELL_CHARS = 23;
+const MAX_VALUE_CHARS = 2_000;
 
 /** Return the class that gives an element the color of a state. @param {string} state */
 export function tone(state) {
@@ -104,8 +105,9 @@ export function table(rows, columns, { key, name, none = "Nothing to show." } = 
 /** Show a param or an output in a table, with more of it as the tooltip. @param {unknown} value */
 export function valueCell(value, isExact = false) {
   const text = format.value(value);
-  const short = typeof value === "number" && !isExact ? format.rounded(value, 6) : text.slice(0, CELL_CHARS);
-  return h("span", { class: "value", title: text.slice(0, 10 * CELL_CHARS) }, short);
+  const long = format.cutInMiddle(text, MAX_VALUE_CHARS);
+  const short = typeof value === "number" ? format.rounded(value, 6) : format.cutInMiddle(text, CELL_CHARS);
+  return h("span", { class: "value", title: long }, isExact ? long : short);
 }
 
 /** Show the last report of a job or trial that has not succeeded. For `loss_min`, it need not be the minimum. @param {unknown} value @param {string} name */
@@ -124,6 +126,11 @@ export function markedCell({ value, mark, is_incomplete } = {}, isExact = false)
 export function facts(entries) {
   const known = entries.filter(([, value]) => value);
   return h("dl", { class: "facts" }, known.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+
+/** Show a run's tags. @param {Api.WorkflowPage} run */
+export function tagChips({ name, tags = [] }) {
+  return tags.map((tag) => h("span", { class: "chip tag", title: `${name}@${tag}` }, `@${tag}`));
 }
 
 /** Show params or outputs in full, or nothing if there are none. @param {string} title @param {Record<string, unknown>} [values] */
