@@ -195,7 +195,9 @@ ITEMS = Listing(
         Column("TRIES", lambda page, now: str(page.attempt or ""), 5, worth=4, is_right=True),
         Column("TOOK", lambda page, now: formatting.ran(page, now), 6, worth=5, is_right=True, by=_ran_ms),
         use_column(GPU, 2),
-        Column("VALUES", lambda page, now: formatting.assigned(formatting.values_of(page)), 10, 30, worth=6),
+        Column(
+            "VALUES", lambda page, now: formatting.assigned(formatting.values_of(page)), 10, 30, worth=6, is_name=True
+        ),
         Column("PROGRESS", lambda page, now: formatting.progress(page.progress), 12, 30, worth=7, is_optional=True),
         Column(
             "OUTPUTS",

@@ -67,3 +67,22 @@ async def test_a_stopped_trial_shows_its_last_values_also_after_a_retry(tmp_path
                 with anyio.fail_after(WAIT_S):
                     while not re.search(r"failed +2 .*loss=0.125", driver.screen()):
                         await pilot.pause(SOON_S)
+
+
+async def test_trials_show_nan_beside_other_outputs_and_the_ends_of_long_paths():
+    task = {
+        "foreach": [f"/data/{'long/' * 20}{end}.jsonl" for end in "ab"],
+        "run": 'echo loss nan; echo rows=5 > "$FFD_OUTPUT"',
+        "metrics": {"regex": "loss (?P<loss>.+)"},
+        "outputs": {"loss": "float", "rows": "int"},
+    }
+    with web_daemon.running(runtime="local") as daemon:
+        run = daemon.submit({"name": "diverged", "tasks": {"main": task}})
+        web_daemon.request(daemon.port, f"/api/v1/workflows/{run}/events", Accept="text/event-stream")
+        async with await Client.connect(daemon.socket) as client:
+            app = Dashboard(client, name="local", start="overview")
+            async with app.run_test(size=(180, 40)) as pilot:
+                driver = Driver(app, pilot)
+                await driver.until("diverged.1")
+                await driver.press("enter")
+                await driver.until("ffd items diverged.1/main", "loss=nan", "rows=5", "a.jsonl", "b.jsonl")

@@ -14,6 +14,7 @@ from support.web.site import Site, click, facts, look
 pytestmark = [pytest.mark.full, pytest.mark.server]
 
 SEED = 12345678901234567  # A double rounds it to ...568.
+LONG_VALUES = r"step 1 loss 1234567.125\nstep 2 loss 1234567.5\n"
 METRICS = {"regex": r"step (?P<step>\d+) loss (?P<loss>\S+)"}
 MODEL = {"model": {"path": "$FFD_RUN_DIR/$FFD_ITEM/model.safetensors", "store": True}}
 # The loss falls from 9 to `lr`, with the seed's last digit appended. `lr=nan` diverges, and `lr=0.05` then fails.
@@ -111,7 +112,7 @@ def test_the_ranking_and_the_trials_are_those_of_the_command(site, page):
 def test_a_sweep_over_a_sub_workflow_has_its_counts_and_curves(site, page):
     items = site.json("items", "nested.1/trial")
     assert [item["state"] for item in items] == ["succeeded", "succeeded", "failed", "succeeded"]
-    assert re.search(r"Items: +3 succeeded, 1 failed", site.ffd("describe", "nested.1/trial").stdout)
+    assert re.search(r"Items: +1 failed, 3 succeeded", site.ffd("describe", "nested.1/trial").stdout)
     site.open(page, "runs/nested.1/tasks/trial")
     order = [*site.json("describe", "nested.1")["ranking"]["trials"], 2]
     losses = [str(items[item]["outputs"].get("loss", "")) for item in order]
@@ -161,16 +162,17 @@ def test_one_line_jobs_are_compared_by_their_options(site, page):
     paths = [f"/data/{'long/' * 50}{end}.jsonl" for end in "abc"]
     for path, gpus in zip(paths, ("1", "2", "0.25"), strict=True):
         options = ["--name", "job", "--env", f"DATA={path}", "--env", "SAME=1", "--gpus", gpus]
-        done = site.ffd("run", *options, "--regex", METRICS["regex"], "--", "echo", "step 2 loss 123456789.125")
+        done = site.ffd("run", *options, "--regex", METRICS["regex"], "--", "printf", LONG_VALUES)
         assert done.returncode == 0, done.stderr
     site.open(page, "compare?run=job.1&run=job.2&run=job.3")
     rows = rows_of(page, "comparison")
     assert [(row["gpus"], row["env.DATA"]) for row in rows] == list(zip(("1", "2", "0.25"), paths, strict=True))
     assert "env.SAME" not in rows[0]
-    page.locator(".chart[data-points='3']").wait_for()
+    page.locator(".chart[data-points='6']").wait_for()
     for text, end in zip(page.locator(".legend [title]").all_inner_texts(), "abc", strict=True):
         assert text.endswith(f"/{end}.jsonl")
     labels = page.locator(".plot text[text-anchor=end]")
+    assert "1234567.2" in labels.all_text_contents()
     assert min(labels.evaluate_all("all => all.map((label) => label.getBBox().x)")) >= 0
     look(page, "compare-jobs")
     page.get_by_role("link", name="Diff with the first").last.click()
@@ -195,9 +197,10 @@ def test_a_sweep_lists_and_saves_the_artifacts_of_the_command(site, page, tmp_pa
 def test_no_variable_or_output_of_a_sweep_is_dropped(site, page):
     names = [f"v{number}" for number in range(9)]
     script = "".join(f'echo {name}_out={math.pi} >> "$FFD_OUTPUT"\n' for name in names)
+    outputs = {f"{name}_out": "float" for name in names}
     path = f"/data/{'long/' * 50}"
     foreach = [dict.fromkeys(names, 1) | {"v8": path + end} for end in "ab"]
-    site.run({"name": "wide", "tasks": {"t": {"foreach": foreach, "run": script}}})
+    site.run({"name": "wide", "tasks": {"t": {"foreach": foreach, "run": script, "outputs": outputs}}})
     site.open(page, "runs/wide.1")
     assert [row["v8"][-2:] for row in rows_of(page, "items")] == ["/a", "/b"]
     look(page, "wide")

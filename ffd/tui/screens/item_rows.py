@@ -70,4 +70,6 @@ class ItemRows(Rows):
 
 
 def _lacks_score(page: ItemPage) -> bool:
-    return page.state in TERMINAL and page.attempt > 0 and not page.outputs and not page.progress
+    """Return whether only an item's history has its score. A warning may say that NaN has cost it an output."""
+    may_lack_output = not page.outputs or bool(page.warning)
+    return page.state in TERMINAL and page.attempt > 0 and may_lack_output and not page.progress

@@ -7,7 +7,7 @@ import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { href, param, query, refHref, remember } from "./router.js";
 import { readTasks } from "./run-data.js";
-import { badge, card, checkbox, color, empty, link, markedCell, note, ready, swatch, table, valueCell } from "./widgets.js";
+import { badge, card, checkbox, color, empty, link, markedCell, note, ready, swatch, table, uriOf, valueCell } from "./widgets.js";
 
 export const MAX_COMPARED = 20;
 const REFRESH_MS = 15_000;
@@ -102,7 +102,7 @@ function comparison({ rows, differing }, draw) {
   /** Return whether to show a column in full: it has a text of moderate length, or a short form would hide a difference. @param {string} name */
   const isExact = (name) => {
     const values = rows.map((row) => cellOf(row, name).value);
-    const isText = values.every((value) => typeof value !== "number" && format.value(value).length <= MAX_EXACT_CHARS);
+    const isText = values.every((value) => typeof value !== "number" && !uriOf(value) && format.value(value).length <= MAX_EXACT_CHARS);
     return isText || new Set(values.map((value) => valueCell(value).textContent)).size < new Set(values.map(format.value)).size;
   };
   const showsAll = Boolean(param("all"));

@@ -98,15 +98,20 @@ export function table(rows, columns, { key, name, none = "Nothing to show." } = 
   const shown = columns.filter((column) => column !== false);
   const head = shown.map(([title, , className]) => h("th", { class: className, scope: "col" }, title));
   const body = rows.map((row) =>
-    h("tr", { "data-key": key?.(row) }, shown.map(([title, cell, className]) => h("td", { class: className, "data-label": typeof title === "string" && title }, cell(row)))));
+    h("tr", { "data-key": key?.(row) }, shown.map(([title, cell, className]) => h("td", { class: className, "data-label": title instanceof Element ? title.textContent ?? "" : typeof title === "string" && title }, cell(row)))));
   return h("div", { class: "scroll" }, h("table", { class: name }, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
+}
+
+/** Return an artifact's location, or nothing for another value. @param {any} value @returns {string | undefined} */
+export function uriOf(value) {
+  return typeof value?.uri === "string" ? value.uri : undefined;
 }
 
 /** Show a param or an output in a table, with more of it as the tooltip. @param {unknown} value */
 export function valueCell(value, isExact = false) {
   const text = format.value(value);
   const long = format.cutInMiddle(text, MAX_VALUE_CHARS);
-  const short = typeof value === "number" ? format.rounded(value, 6) : format.cutInMiddle(text, CELL_CHARS);
+  const short = typeof value === "number" ? format.rounded(value, 6) : format.cutInMiddle(uriOf(value) ?? text, CELL_CHARS);
   return h("span", { class: "value", title: long }, isExact ? long : short);
 }
 
