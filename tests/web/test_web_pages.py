@@ -101,7 +101,10 @@ def test_markup_stays_text(daemon, trained, page):
     for url, selectors in places.items():
         page.goto(url)
         for selector in selectors:
-            page.locator(selector, has_text=MARKUP).first.wait_for()
+            if selector in (".runs .value", ".items .value"):  # These cut out the middle of a long text.
+                page.locator(f"{selector}[title*='{MARKUP}']", has_text=MARKUP[:7]).first.wait_for()
+            else:
+                page.locator(selector, has_text=MARKUP).first.wait_for()
         assert page.locator("#injected, main img").count() == 0
     page.locator(".comparison", has_text=str(2**63 - 1)).wait_for()
     page.locator(".comparison", has_text=f'[{2**63 - 2},"{2**63}"]').wait_for()

@@ -65,6 +65,9 @@ def test_the_figures_of_a_run_and_its_task_are_those_of_the_command(site, page):
     assert page.locator("td .value").all_inner_texts() == list(map(str, expected))
     assert page.get_by_role("button", name="Retry 1").is_disabled()
 
+    site.open(page, f"compare?run={run['id']}&run={site.json('get', 'hidden.1')['id']}")
+    assert "there is no run" in page.locator(".comparison").inner_text() and "hidden" not in page.inner_text("#page")
+
     site.open(page, f"runs/{run['id']}")
     described = site.json("get", run["id"])
     assert facts(page, "Params") == texts(run["params"]) == texts(params)

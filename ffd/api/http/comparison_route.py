@@ -28,7 +28,8 @@ from ffd.protocol.ranking.trials import last_reports, rank
 from ffd.views.readable import readable
 
 MAX_COMPARED_COUNT = 20
-MAX_TASKS_COUNT = 1_000  # whose outputs are compared
+MAX_TASKS_COUNT = 10_000  # whose outputs are compared, as on a run's own page
+TASKS_PAGE_COUNT = 1_000
 MAX_LEGEND_WORDS = 6
 SETTING_FIELDS = ("env", "resources", "gang", "image", "inputs")  # of the task of a run that has only one
 TRIAL = re.compile(r"([^/]+)/([^/]+)\[([0-9]{1,9})\]")
@@ -99,10 +100,17 @@ async def _read_row(access: Access, ref: str) -> ComparedRow:
 
 async def _run_cells(access: Access, run: WorkflowPage) -> dict[str, OutputCell]:
     """Return the outputs of a run's single tasks, and its scores in the list of runs."""
-    cells = {}
-    for task in await access.tasks(str(run.id), "", "", page_size(MAX_TASKS_COUNT, access.limits)):
-        if not task.fanout:
-            cells |= {f"{task.name}.{name}": OutputCell(value) for name, value in task.outputs.items()}
+    cells: dict[str, OutputCell] = {}
+    size = page_size(TASKS_PAGE_COUNT, access.limits)
+    after = ""
+    for _ in range(0, MAX_TASKS_COUNT, size):
+        tasks = await access.tasks(str(run.id), "", after, size)
+        for task in tasks:
+            if not task.fanout:
+                cells |= {f"{task.name}.{name}": OutputCell(value) for name, value in task.outputs.items()}
+        if len(tasks) < size:
+            break
+        after = tasks[-1].name
     query = ListQuery(project=run.project, archived=run.archived, before=run.id + 1, limit=1, outputs=True)
     for listed in await access.workflows(query):
         for column, cell in run_row(listed).cells.items():
