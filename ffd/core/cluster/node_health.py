@@ -11,8 +11,9 @@ manually. A drain cordons a node and also stops its tasks (see `core.handlers.cl
 
 Hardware can also *rest* for a short time, which is independent of this cycle (see `core.handlers.faults.rests`).
 
-Health records are keyed by node name, so a lost node still has its record when it rejoins. The records change only when
-the state is loaded or an event is applied.
+A node's health record is its *mark*, and `quarantine` is "closed" there while the node is quarantined. Health records
+are keyed by node name, so a lost node still has its record when it rejoins. The records change only when the state is
+loaded or an event is applied.
 """
 
 from __future__ import annotations

@@ -8,7 +8,9 @@ The same applies to the other files that its task read and wrote (see `core.cach
 
 The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
 batch of items (see `core.queue.deferred_work`). The cache key and the cache itself are in `core.cache`.
-Throughout, `number` is the index of an item in its task.
+`look_up` starts a lookup, and `artifacts_checked` finishes it after the daemon's check. For an item that runs,
+`note_reads` collects the files that its replicas read, and `store_result` caches its result. Throughout, `number` is
+the index of an item in its task.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ The scheduler runs after the commands of a step have been answered, so the step 
 
     ffd set next priority=600    preempted train.1/main to make room for next.1
     ffd set train priority=100   the same, because the command's workflow is the victim
+
+`announce` records each preemption, and `add_to_answers` amends the responses.
 """
 
 from __future__ import annotations

@@ -23,8 +23,8 @@ from ffd.core.reports import CommitsLost
 from ffd.core.workflow.live import LiveWorkflow
 
 BLOCK_COUNT = 1_000  # run numbers and attempt numbers continue after a multiple of this value
-MARGIN_COUNT = 500  # covers what happened after the last mark was written
-MIN_WORKFLOW = 1_000_000_001
+MARGIN_COUNT = 500  # covers the numbers used since the daemon last recorded them outside the database
+MIN_WORKFLOW = 1_000_000_001  # the lowest workflow ID after a restore
 RESTORED = Cause("preempted", "the database was restored from a backup", reason="restore")  # uses no retry
 
 

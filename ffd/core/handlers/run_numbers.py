@@ -1,4 +1,4 @@
-"""Assign run numbers, and move the numbers of rarely used workflow names out of memory.
+"""Assign run numbers, such as the 7 in `etl.7`, and move the counters of rarely used workflow names out of memory.
 
 An unloaded name keeps its last run number in a record, which the core cannot read. The daemon reads it and passes it
 with the next `Submit` of that name. That value can become outdated while the command waits:

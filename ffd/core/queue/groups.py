@@ -587,7 +587,7 @@ class Kind:
             value is the pair of change counters (`ClusterCapacity.version`, `ReadyQueue.stamp`). The scheduler skips
             the group until either counter changes.
         rerun: Whether the items may be stopped and run again. It matters only to guests.
-        root: The root of the tree that arranges the group's per-project queues (lanes) by tenant.
+        root: The root of the tree that arranges the group's lanes by tenant.
     """
 
     __slots__ = ("duration_ms", "held_at", "key", "lanes", "rerun", "root", "shape")

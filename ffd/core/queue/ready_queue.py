@@ -3,6 +3,10 @@
 Similar items are grouped as described in `queue.groups`. This module creates and removes the groups. It also tracks
 which groups are blocked and when the scheduler must reconsider them. `State.apply` adds the items, and
 `scheduler.queue_order` decides which item is next.
+
+A *shape* is a resource request, a *kind* is the gangs of one shape with similar durations, and a *lane* is one user's
+gangs of a kind in one project. A kind's *branches* mirror the tenant tree, and `Branch.offer` makes the scheduler look
+at one again. A shape's *owner* is a recovering gang that has the shape to itself.
 """
 
 from __future__ import annotations
@@ -385,7 +389,7 @@ class ReadyQueue:
         lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow)
 
     def drop_empty(self) -> None:
-        """Remove the per-project queues (lanes) that are empty, and any parent groups that become empty as a result."""
+        """Remove the lanes that are empty, and any parent groups that become empty as a result."""
         for lane in self.emptied:
             name = (lane.kind.key, lane.project, lane.user)
             if lane.count or self.lanes.get(name) is not lane:

@@ -7,8 +7,10 @@ which it was used. For example, an attempt holds 8 GPUs from 09:30 until it is p
     09:00    4 GPU-hours     4 GPU-hours
     10:00    8 GPU-hours     8 GPU-hours
 
-There is one stored row per account and day, independent of any workflow, so retention does not affect the totals. To
-bound their size, old days are merged into periods of 30 days, and the oldest periods are eventually dropped.
+Time is *unconfirmed* if a failed attempt may have saved its work without telling ffd. An *account* is a project, user
+and GPU model. There is one stored row per account and day, independent of any workflow, so retention does not affect
+the totals. To bound their size, old days are merged into periods of 30 days, and the oldest periods are eventually
+dropped.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ Period = tuple[int, int]  # (start time, length), where the length is a day or a
 # Six amounts in thousandths of a GPU times milliseconds, and then the number of failed attempts for each of `CAUSES`.
 # `_PARTLY_STARTED` follows. Trailing zeros may be missing. The positions are stored, so add new ones only at the end.
 Totals = list[int]
-USED, PREEMPTED, FAILED, _STARTING, _WAITING, _UNCONFIRMED, FIRST_CAUSE = range(7)
+USED, PREEMPTED, FAILED, _STARTING, _WAITING, _UNCONFIRMED, FIRST_CAUSE = range(7)  # the positions in `Totals`
 CAUSES = (
     "error", "preempted", "node-lost", "oom", "timeout", "gpu-error", "evicted", "launch", "image-pull", "input",
     "output", "item-cancelled", "queue-timeout", "other",
@@ -148,7 +150,7 @@ class UsageLedger:
 
     Attributes:
         periods: For each period and account, the totals by hour of the day. A month has a single entry, 0.
-        _since_load: For each project, the GPU time that was charged since the ledger was loaded. It is not stored.
+        since_load: For each project, the GPU time that was charged since the ledger was loaded. It is not stored.
         _used_since: The latest results of `used_by_project`, by start time. Each charge updates them.
     """
 

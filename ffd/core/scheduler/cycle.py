@@ -29,7 +29,7 @@ The cycle itself changes only reservations and cached scheduling results. It nev
 Terms:
 
 * A *shape* is a resource request, and a *kind* is the gangs of one shape with similar durations. A *lane* is one
-  project's queue within a kind, and a *candidate* is a pending gang with its lane.
+  user's queue within a kind, and a *candidate* is a pending gang with its lane.
 * A *proposal* is a decision to start a gang or to preempt for it. A `block` is a quota that keeps a gang from starting.
 * A reservation is *enforced* once the gangs that the cycle tries next must not delay it. `_obligations` knows which
   reservations and holds apply to a given gang. Resources that are *set aside* temporarily count as used.

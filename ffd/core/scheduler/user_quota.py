@@ -3,6 +3,9 @@
 A gang that would exceed the limit waits for its user's tasks to end. Meanwhile, it reserves no nodes and preempts
 nothing. It also must leave room for the largest of its user's gangs that is ahead of it in the project. For example,
 with a limit of 8, Ann's sweep of 1-GPU tasks starts no more of them once she submits an urgent task of 8 GPUs.
+
+An `entry` is a pending gang in its *lane*, which is one user's queue of similar gangs. A lower entry goes first. The
+gang's `shape` is its resource request, whose `owner` is set if the gang is recovering. GPUs are counted in thousandths.
 """
 
 from __future__ import annotations

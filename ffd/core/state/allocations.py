@@ -5,6 +5,8 @@ guests. See `Attempt.places` for the nodes and GPUs of any attempt.
 
 To plan reservations, the scheduler keeps sorted lists of when the attempts are expected to end. This module only tracks
 which of those end times are outdated. The scheduler recomputes them when it next needs them.
+
+A *guest* is an attempt on nodes that are reserved for a waiting gang, which is its *host*.
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ class DurationEstimates:
         key = estimate_key(task.name, declared_ms)
         before = self.get(series, key)
         update = self.learn(series, key, max(1, ran_ms * FULL_TIMEOUT // declared_ms))
-        self.run_times[update[1][1]] = (
+        self.run_times[update[1][1]] = (  # `update[1][1]` is the estimate's name.
             (ran_ms, 0) if before is None else self._next_run_time(before, declared_ms, ran_ms)
         )
         return update

@@ -1,4 +1,6 @@
-"""Give an output that the program did not set the last value, minimum or maximum of the metric that it names.
+"""Fill in an output that the program did not set, from the training metric that the output's name refers to.
+
+Depending on that name, the output gets the metric's last value, minimum or maximum.
 
 Each replica reports the last values that it has read (`ffd._runner.curves`) when it exits, as outputs with reserved
 keys. They count only when the whole attempt has succeeded, because any replica may still set the output itself:

@@ -27,7 +27,7 @@ from ffd.core.model import Attempt
 from ffd.core.spec import OutputType, Task
 from ffd.core.spec_rules.locations import STORED_URI
 
-FIRST_RANK = (0, 0)
+FIRST_RANK = (0, 0)  # (replica, local rank) of the process whose outputs win over all others
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value
 SECRET_MASK = "***SECRET***"  # what the local runtime and the SDK put in place of a secret
 NON_FINITE = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges

@@ -14,6 +14,9 @@ or would have failed anyway. So it shows both, in fields that affect neither ret
 
     rank 4 exits with ModuleNotFoundError    the cause is `error` in rank 4
     rank 7's pod is reported as late         the cause is `launch` in rank 7, with the error and log of rank 4
+
+`report_handlers` asks `is_root_cause` for each failure of an attempt that is already stopping. If so, it calls
+`keep_program_error`, and otherwise `add_program_error`. A cause's `tail` is the end of a replica's log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Prove that a gang with roles cannot fit on an empty cluster.
+"""Prove that a gang with roles cannot fit even on an empty cluster, so that its submission can be refused.
 
 A placement that fails proves nothing by itself, because its search is limited. The proofs are, in order:
 

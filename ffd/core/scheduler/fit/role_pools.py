@@ -1,4 +1,4 @@
-"""Lay out a gang with unequal roles on the nodes that an autoscaler can add.
+"""Work out which nodes an autoscaler must add to its node pools for a gang with unequal roles.
 
 The gang is placed on imaginary empty nodes of the pools. The replicas that share one of these nodes form a part (see
 `cluster.node_pools`). With a pool of 8-GPU nodes and a pool of CPU nodes:

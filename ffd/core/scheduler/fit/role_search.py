@@ -11,6 +11,8 @@ pattern for one node after another. For example, 2 replicas of 3 GPUs and 2 repl
 
 Only patterns to which no replica can be added are tried, and a combination of node and remaining replicas that has
 failed is not tried again. The problem is bin packing, so the search gives up after a fixed amount of work.
+
+A *group* is the replicas with equal requests, and its `Part` says which nodes it may use (see `role_scopes`).
 """
 
 from __future__ import annotations

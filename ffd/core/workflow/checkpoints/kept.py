@@ -12,6 +12,7 @@ after training has rolled back to step 10 and saved step 20 again:
     2          checkpoint-30   skipped: superseded
     3          checkpoint-20   running
 
+A *numbering* is a series of checkpoint names, and a new one begins if a resumed program counts its saves from 0 again.
 With `matrix`, each position has several items. `ranking` decides what is released. See also
 docs/decisions/0035-checkpoint-readers.md.
 """

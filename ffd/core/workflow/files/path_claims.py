@@ -20,6 +20,9 @@ therefore claims that text too, against the writers of other workflows.
 
 Paths are compared as text, because the core cannot access files. If two paths turn out to be the same file, for example
 through a symlink, the runtime's check of the reader's inputs still detects an overwritten artifact.
+
+`claims_of` derives the claims from a launch request. The caller tests them with `PathClaims.conflict`, and then calls
+`hold`, and `release` when the attempt ends. `Volume.claim` is unrelated: it names a Kubernetes volume claim.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Check the updated workflow file of a restart, and find the results and checkpoints that it makes out of date.
+"""Check the updated workflow file of `ffd restart --with`, and find the results and checkpoints that it outdates.
 
     prepare (succeeded) ──► train (restarted) ──► evaluate (waiting)
 
@@ -10,6 +10,7 @@ A restart discards nothing and reruns no other task, which limits what the file 
     prepare     what it reads: the code, and `ffd.params()`     its definition, or a param in its expressions
 
 If what `prepare` reads does change, it keeps its result, and nothing that is computed from that result is cached.
+A *gate* is a task with `approve` (see `approval_gates`).
 """
 
 from __future__ import annotations
