@@ -11,6 +11,7 @@ A slow client applies backpressure to its follower, but never to the task that w
 
 from __future__ import annotations
 
+import codecs
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -39,8 +40,8 @@ FROM_THE_BEGINNING = "0.0"
 OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
 COLD_NOTICE = b"[ffd] this log was moved to a cold store; start a daemon with the same [cold_logs] and [archive]\n"
 WAITING = "waiting"  # the `dropped_reason` of output that is only delayed
-# A long log that has its turn is read in this many chunks at once. Much larger messages no longer fit the CPU's cache.
-BATCH_CHUNKS_COUNT = 4
+# A long log that has its turn is read in this many chunks at once. Larger messages cost more in page faults.
+BATCH_CHUNKS_COUNT = 8
 IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
 
@@ -214,7 +215,8 @@ def _batch_bytes(limits: ApiLimits) -> int:
     return limits.log_chunk_bytes * min(BATCH_CHUNKS_COUNT, limits.log_buffer_count)
 
 
-_Message = LogLines | AttemptId | FfdError  # log output, a fully delivered attempt, or a fatal error
+# Log output, a fully delivered attempt, an event to set once it leaves the buffer, or a fatal error.
+_Message = LogLines | AttemptId | anyio.Event | FfdError
 
 
 async def _batches(
@@ -234,9 +236,11 @@ async def _batches(
                 size += len(message.data)
                 if message.dropped_reason != WAITING:
                     cursor.advance(_attempt_of(message), message.rank, message.next_offset)
+            elif isinstance(message, anyio.Event):
+                message.set()
             else:
                 cursor.finish(message)
-            message = _next_buffered(receive) if size < batch_bytes else None
+            message = _next_buffered(receive) if size < batch_bytes // 2 else None  # Two long reads stay apart.
         if lines:
             yield LogBatch(tuple(lines), cursor.encode())
         if message is not None:
@@ -432,7 +436,7 @@ class _Follower:
             async with closing(self._read_replica_log(reading, rank, is_in_order)) as output:
                 async for lines in output:  # the first chunk is read ahead, which hides the latency of a cold store
                     await _wait_for(turn)
-                    await self._send.send(search.filtered(lines))
+                    await self._send_lines(search.filtered(lines))
             await _wait_for(turn)
             sent.set()
             self._live_logs.discard((reading, rank))
@@ -442,6 +446,14 @@ class _Follower:
                     await self._send.send(reading.attempt)
                 self._finish(reading)
         self._readers_count -= 1
+
+    async def _send_lines(self, lines: LogLines) -> None:
+        """Buffer output for the client. A read of several chunks waits for an empty buffer, which bounds its size."""
+        if len(lines.data) > self._limits.log_chunk_bytes:
+            emptied = anyio.Event()
+            await self._send.send(emptied)
+            await emptied.wait()
+        await self._send.send(lines)
 
     def _finish(self, reading: _AttemptProgress) -> None:
         del self._readings[reading.attempt]
@@ -469,10 +481,10 @@ class _Follower:
                 gap_start = chunk.offset - chunk.dropped_bytes
                 chunk = Chunk(gap_start, b"", gap_start, eof=True)
             if end is not None and (last := _up_to_line_end(chunk, end)) is not None:
-                if lines := _complete_lines(attempt, rank, last, include_partial=True):
+                if lines := _complete_lines(attempt, rank, last, is_final=True):
                     yield lines
                 return
-            lines = _complete_lines(attempt, rank, chunk, include_partial=ended or paused)
+            lines = _complete_lines(attempt, rank, chunk, is_final=ended, is_paused=paused)
             if lines is not None:
                 yield lines
                 offset, paused = lines.next_offset, False
@@ -563,18 +575,27 @@ def _up_to_line_end(chunk: Chunk, end: int) -> Chunk | None:
     return Chunk(chunk.offset, chunk.data[:size], chunk.offset + size, chunk.dropped_bytes, True, chunk.dropped_reason)
 
 
-def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_partial: bool) -> LogLines | None:
+def _complete_lines(
+    attempt: AttemptId, rank: int, chunk: Chunk, *, is_final: bool, is_paused: bool = False
+) -> LogLines | None:
     """Return the complete lines in a log chunk, or None if there is nothing to send yet.
 
     An unterminated line is normally held back, with two exceptions:
 
     * The line is so long that it fills the whole chunk.
-    * The line is at the end of the log, and `include_partial` is true.
+    * The line is at the end of the log, and the log `is_final` or its task `is_paused`.
+
+    A piece of a line ends between two characters, because HTTP clients get each piece as text.
     """
     data, next_offset = chunk.data, chunk.next_offset
     whole_bytes = data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1  # progress bars use \r until they finish
-    if not (include_partial and chunk.eof) and (whole_bytes or chunk.eof):
-        data, next_offset = data[:whole_bytes], chunk.offset + whole_bytes
+    if not (is_final and chunk.eof):
+        if is_paused and chunk.eof:
+            whole_bytes = _whole_characters_bytes(data)
+        elif not whole_bytes and not chunk.eof:
+            whole_bytes = _whole_characters_bytes(data) or len(data)  # A gap may have cut the character.
+        data = data[:whole_bytes]
+        next_offset -= len(chunk.data) - whole_bytes
     if not data and not chunk.dropped_reason:
         return None
     return LogLines(
@@ -588,6 +609,12 @@ def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_part
         next_offset,
         chunk.dropped_reason,
     )
+
+
+def _whole_characters_bytes(data: bytes) -> int:
+    """Return the length of `data` without an incomplete UTF-8 character at its end."""
+    last = data[-3:]
+    return len(data) - len(last) + codecs.utf_8_decode(last, "replace", False)[1]
 
 
 def _unwrap_error(errors: BaseExceptionGroup[FfdError]) -> FfdError:

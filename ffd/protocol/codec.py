@@ -182,14 +182,23 @@ class _Field(NamedTuple):
 
 def to_proto(value: msgspec.Struct) -> Any:
     """Convert a struct listed in `MESSAGES` to its protobuf message."""
-    kind = type(value)
-    names, converted = _encoding_plan(kind)
+    return MESSAGES[type(value)](**_arguments(value))
+
+
+def _arguments(value: msgspec.Struct) -> dict[str, Any]:
+    """Return the keyword arguments of a struct's protobuf message."""
+    names, converted = _encoding_plan(type(value))
     fields = dict(zip(names, astuple(value), strict=True))  # protobuf ignores None values
     for name, encode in converted:
         raw = fields[name]
         if raw is not None:
             fields[name] = encode(raw)
-    return MESSAGES[kind](**fields)
+    return fields
+
+
+def _arguments_of_each(values: Iterable[msgspec.Struct]) -> list[dict[str, Any]]:
+    """Convert a repeated field. protobuf fills it in place from dicts, but would serialize and parse each message."""
+    return [_arguments(value) for value in values]
 
 
 def from_proto(kind: type[S], message: Any) -> S:
@@ -292,7 +301,9 @@ def _field(name: str, proto: FieldDescriptor) -> _Field:
         return _Field(name, name, None, tuple if _is_repeated(proto) else None, proto.containing_oneof is not None)
     struct = _STRUCTS[proto.message_type.full_name]
     if _is_repeated(proto):
-        return _Field(name, name, to_protos, lambda values: tuple(from_proto(struct, value) for value in values), False)
+        return _Field(
+            name, name, _arguments_of_each, lambda values: tuple(from_proto(struct, each) for each in values), False
+        )
     return _Field(name, name, to_proto, lambda value: from_proto(struct, value), True)
 
 

@@ -467,3 +467,33 @@ async def test_a_search_loses_no_line_that_has_its_text(engine: ScriptedEngine, 
                 query = msgspec.structs.replace(query, cursor=batch.cursor)
     assert len(sent) < len(data)
     assert re.findall(b".*N.*", sent) == re.findall(b".*N.*", data)
+
+
+@pytest.mark.parametrize("shift", range(4))
+async def test_pieces_of_a_line_end_between_characters(engine: ScriptedEngine, shift: int) -> None:
+    attempt, line = AttemptId(1, "a", 0, 1), b"x" * shift + "█😀é".encode() * 30
+    run(engine, attempt, line + b"\xe2\x96", ended=False)
+    received = b""
+    async with logs.follow(engine, LogQuery(workflow=1), ApiLimits(log_chunk_bytes=16, log_partial_ms=1)) as batches:
+        while len(received) < len(line):
+            received += b"".join(lines.data.decode().encode() for lines in (await anext(batches)).lines)
+        assert received == line
+        engine.attempt_event("AttemptEnded", attempt)
+        assert [lines.data for lines in (await anext(batches)).lines] == [b"\xe2\x96"]
+
+
+async def test_a_slow_client_of_a_long_log_holds_few_bytes(engine: ScriptedEngine, monkeypatch) -> None:
+    limits = ApiLimits(log_chunk_bytes=100)
+    run(engine, AttemptId(1, "a", 0, 1), b"123456789\n" * 5_000)
+    offsets = []
+    read = engine.logs.read
+
+    async def counted(attempt: AttemptId, rank: int, offset: int, limit_bytes: int):
+        offsets.append(offset)
+        return await read(attempt, rank, offset, limit_bytes)
+
+    monkeypatch.setattr(engine.logs, "read", counted)
+    async with logs.follow(engine, LogQuery(workflow=1, follow=False), limits) as batches:
+        sent = (await anext(batches)).lines[-1].next_offset
+        await anyio.wait_all_tasks_blocked()
+        assert max(offsets) - sent <= limits.log_buffer_count * limits.log_chunk_bytes

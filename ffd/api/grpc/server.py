@@ -11,6 +11,7 @@ credentials. Keep all such server code in this module.
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -58,6 +59,7 @@ Stream = grpclib.server.Stream[Any, Any]
 Handler = Callable[[Any, Stream], Coroutine[Any, Any, None]]
 Send = Callable[[Any], Awaitable[None]]
 CLOSE_WAIT_S = 1.0
+LOCAL_SEND_BYTES = 1 << 20  # Unlike that of TCP, the buffer of a Unix socket does not grow to fit a long log.
 RESETS_PER_S = 200  # sustained rate at which a connection may cancel calls; it may also cancel all open calls twice
 _PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and length
 
@@ -298,6 +300,9 @@ class _Connection(CoalescingProtocol):
         super().connection_made(transport)
         self._connections.add(self)
         self._socket_transport = transport
+        if (sock := transport.get_extra_info("socket")) is not None and sock.family == socket.AF_UNIX:
+            with suppress(OSError):  # The client has already disconnected.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LOCAL_SEND_BYTES)
         limit = self._limits.connection_streams_count
         self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: limit})
         self.connection.flush()
