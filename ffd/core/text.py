@@ -9,7 +9,8 @@ import signal
 import unicodedata
 from collections.abc import Iterable
 
-TERMINAL_STYLE = r"\x1b\[[0-9;:?]*[A-Za-z]"  # a pattern for codes that set a color, move the cursor or erase a line
+# A pattern for the codes that set a color, move the cursor or erase a line, and for those that mark a link or title.
+TERMINAL_STYLE = r"\x1b(?:\[[0-9;:?]*[A-Za-z]|\][^\x07\x1b\r\n]*(?:\x07|\x1b\\))"
 
 # Keys in `Item.warnings`. They are stored identifiers, so they must not change.
 NEEDS_ATTENTION = "needs attention"  # followed by the kind

@@ -22,14 +22,19 @@ EXPLANATIONS = {"missing": "are missing from the cold store", "expired": "have e
 OF_WHOLE_LOG = {"missing": "is missing", "expired": "has expired", "waiting": "is waiting"}
 CONTEXT_CHARS = 1_000  # of a matching state, on each side of the match
 MAX_SEARCH_TEXTS = 8
-_LITERAL = re.compile(rb"[^\\.^$*+?{}\[\]()]+")
+_LITERAL = re.compile(r"[^\\.^$*+?{}\[\]()]+")
 _STYLE = re.compile(TERMINAL_STYLE.encode())
 # A regular expression that can neither match a line break nor look beyond one. Others are applied line by line.
-_WITHIN_LINE = re.compile(rb"(?:\(\?i\))?(?:[^\\\[(\x00-\x1f]|\((?!\?)|\(\?:|\\[dwSb]|\\[^\w\x00-\x1f]|\[[\w .:-]+\])*")
+_WITHIN_LINE = re.compile(r"(?:\(\?i\))?(?:[^\\\[(\x00-\x1f]|\((?!\?)|\(\?:|\\[dwSb]|\\[^\w\x00-\x1f]|\[[\w .:-]+\])*")
 
 
 def _without_styles(data: bytes) -> bytes:
     return _STYLE.sub(b"", data) if b"\x1b" in data else data
+
+
+def _searched(data: bytes) -> str:
+    """Decode `data` for a regular expression. Each invalid byte becomes one character."""
+    return data.decode(errors="surrogateescape")
 
 
 def is_plain(data: bytes) -> bool:
@@ -37,42 +42,41 @@ def is_plain(data: bytes) -> bool:
     return b"\r" not in data and b"\x1b" not in data
 
 
-def last_redraw(line: bytes, pattern: re.Pattern[bytes] | None = None) -> bytes | None:
+def last_redraw(line: bytes, pattern: re.Pattern[str] | None = None) -> bytes | None:
     """Return the last state of a line that is not blank, without colors or a line ending.
 
     With `pattern`, return the last state that matches it, or None if none does.
     """
     states = _without_styles(line).rstrip(b"\r\n").split(b"\r")
     if pattern is not None:
-        return next(filter(pattern.search, reversed(states)), None)
+        return next((state for state in reversed(states) if pattern.search(_searched(state))), None)
     return next(filter(bytes.strip, reversed(states)), states[-1])
 
 
-def lines_that_may_match(block: bytes, pattern: re.Pattern[bytes]) -> list[bytes]:
+def lines_that_may_match(block: bytes, pattern: re.Pattern[str]) -> list[bytes]:
     """Return those of the complete lines in `block` for which `last_redraw` may find a match."""
-    plain = _without_styles(block)
+    plain = _searched(_without_styles(block))
     block_pattern = _for_blocks(pattern)
-    if block_pattern is not None and not block_pattern.search(plain.replace(b"\r", b"\n")):
+    if block_pattern is not None and not block_pattern.search(plain.replace("\r", "\n")):
         return []
-    lines = block.split(b"\n")[:-1]
-    if is_plain(block):
-        return [line + b"\n" for line in filter(pattern.search, lines)]
-    pairs = zip(lines, plain.split(b"\n"), strict=False)
-    return [line + b"\n" for line, text in pairs if b"\r" in text or pattern.search(text)]
+    pairs = zip(block.split(b"\n")[:-1], plain.split("\n"), strict=False)
+    return [line + b"\n" for line, text in pairs if "\r" in text or pattern.search(text)]
 
 
 @lru_cache(maxsize=1)
-def _for_blocks(pattern: re.Pattern[bytes]) -> re.Pattern[bytes] | None:
+def _for_blocks(pattern: re.Pattern[str]) -> re.Pattern[str] | None:
     """Return a pattern that matches a block if `pattern` matches one of its lines, or None if that is not certain."""
     return (
         re.compile(pattern.pattern, pattern.flags | re.MULTILINE) if _WITHIN_LINE.fullmatch(pattern.pattern) else None
     )
 
 
-def required_texts(pattern: re.Pattern[bytes]) -> tuple[bytes, ...]:
+def required_texts(pattern: re.Pattern[str]) -> tuple[bytes, ...]:
     """Return the alternatives of a pattern such as `NaN|OOM`, or () if it is not just a few plain texts."""
-    texts = tuple(pattern.pattern.split(b"|"))
-    return texts if len(texts) <= MAX_SEARCH_TEXTS and all(map(_LITERAL.fullmatch, texts)) else ()
+    texts = pattern.pattern.split("|")
+    if len(texts) > MAX_SEARCH_TEXTS or not all(map(_LITERAL.fullmatch, texts)):
+        return ()
+    return tuple(text.encode(errors="surrogateescape") for text in texts)
 
 
 def may_contain(data: bytes, texts: tuple[bytes, ...]) -> bool:

@@ -48,12 +48,12 @@ def test_only_commands_that_follow_a_run_outlast_failovers(ffd: Ffd, network: Ne
 def test_multiple_replicas_print_whole_lines_with_prefixes(ffd: Ffd, gang: Network) -> None:
     gang.logs = [
         lines("train", b"half of ", rank=0),
-        lines("train", b"other\n", rank=1),
         lines("train", b"a line\nlast", rank=0, offset=8),
+        lines("train", b"other\n", rank=1),
         lines("eval", b"x\n", item=3),
     ]
     assert ffd("logs", "w.1").stdout == (
-        "train#1:1 | other\ntrain#1:0 | half of a line\neval[3]#1 | x\ntrain#1:0 | last\n"
+        "train#1:0 | half of a line\ntrain#1:0 | last\ntrain#1:1 | other\neval[3]#1 | x\n"
     )
 
 
@@ -200,3 +200,39 @@ def test_tail_and_grep_remove_redraws_and_colors(
     ends = [*starts[1:], len(log)]
     network.logs = [lines("hi", log[start:end], offset=start) for start, end in zip(starts, ends, strict=True)]
     assert ffd("logs", "w.1", *options).stdout_bytes == (log if expected is None else expected)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "expected"),
+    [("(?i)ошибка", "ОШИБКА"), ("[äö]", "Größe"), ("^Gr..e$", "Größe"), (r"^\w la", "à la"), ("py:7$", "a.py:7")],
+)
+def test_grep_matches_the_characters_that_a_terminal_shows(
+    ffd: Ffd, network: Network, pattern: str, expected: str
+) -> None:
+    add_single_task_workflow(network)
+    link = "\x1b]8;id=1;file:///a.py\x1b\\a.py\x1b]8;;\x1b\\:7"  # as rich prints it
+    network.logs = [lines("hi", b"\xff\n" + f"ОШИБКА\nGröße\nà la\n{link}\n".encode())]
+    assert ffd("logs", "w.1", "--grep", pattern).stdout == f"{expected}\n"
+
+
+def test_grep_prints_a_long_line_whole(ffd: Ffd, network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    add_single_task_workflow(network)
+    size = 1 << 16
+    long = b"a" * (size - 1) + b"NaN" + b"b" * 2 * size + b"\n"
+    network.logs = [lines("hi", long[start : start + size], offset=start) for start in range(0, len(long), size)]
+    assert ffd("logs", "w.1", "--grep", "NaN").stdout_bytes == long
+    monkeypatch.setattr("ffd.cli.viewing.logs.MAX_SEARCHED_LINE_BYTES", 2 * size)
+    assert ffd("logs", "w.1", "--grep", "NaN").stdout_bytes == long[: 2 * size] + b"\n"
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_tail_keeps_one_state_of_a_nested_bar(ffd: Ffd, network: Network, depth: int) -> None:
+    add_single_task_workflow(network)
+    states = (b"\n" * depth + b"\rbatch %d" % step + b"\x1b[A" * depth for step in range(500))  # as tqdm prints them
+    network.logs = [lines("hi", b"old\nloss 1\n\repoch 0" + b"".join(states))]
+    assert ffd("logs", "w.1", "--tail", str(2 + depth)).stdout.split() == ["loss", "1", "epoch", "0", "batch", "499"]
+
+
+@pytest.mark.parametrize("pattern", ["(", "a{99999999999}", "(" * 5_000], ids=["open", "huge", "deep"])
+def test_an_invalid_pattern_is_refused(ffd: Ffd, pattern: str) -> None:
+    assert "is not a valid regular expression" in ffd("logs", "w.1", "--grep", pattern).stderr

@@ -221,12 +221,12 @@ def test_wide_table_is_not_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
         ("a:one a:more\n", None, "a | onemore\n"),
         ("a:one b:two\n a:more\n", None, "a | one\nb | two\na | more\n"),
         ("a:one b:two\n a:\n", None, "a | one\nb | two\n"),
-        ("a:one b:two a:more\n", b"one", "a | onemore\n"),
-        ("a:on a:e\n", b"one", "a | one\n"),
+        ("a:one b:two a:more\n", "one", "a | onemore\n"),
+        ("a:on a:e\n", "one", "a | one\n"),
     ],
 )
 def test_following_shows_an_unfinished_line_at_once(
-    monkeypatch: pytest.MonkeyPatch, pieces: str, grep: bytes | None, shown: str, is_terminal: bool
+    monkeypatch: pytest.MonkeyPatch, pieces: str, grep: str | None, shown: str, is_terminal: bool
 ) -> None:
     screen = FakeTerminal()
     monkeypatch.setattr(screen, "isatty", lambda: is_terminal)

@@ -15,10 +15,11 @@ from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.protocol.log_text import find_text, last_redraw, lines_that_may_match, required_texts
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
-WORDS = [b"loss", b"NaN", b" ", b"\n", b"\n", b"\n", b"\r", b"\r\n", b"\x1b[31m", b"\xff", b"x" * 6]
+WORDS = [b"loss", b"NaN", b" ", b"\n", b"\n", b"\n", b"\r", b"\r\n", b"\x1b[31m", b"\xff", b"x" * 6, "é".encode()]
 PATTERNS = [
-    rb"NaN", rb"^loss", rb"NaN$", rb"(?i)nan|LOSS", rb"^$", rb"\Aloss", rb"NaN\Z", rb"loss(?!\s)", rb"(?<!\n)NaN",
-    rb"s[^x]*N", rb"\bNaN\b", rb"loss\s*+$", rb"(?-m:^)loss", rb"[k-m]oss.*x", rb"\B",
+    r"NaN", r"^loss", r"NaN$", r"(?i)nan|LOSS", r"^$", r"\Aloss", r"NaN\Z", r"loss(?!\s)", r"(?<!\n)NaN",
+    r"s[^x]*N", r"\bNaN\b", r"loss\s*+$", r"(?-m:^)loss", r"[k-m]oss.*x", r"\B",
+    r"(?i)É", r"[àè]", r"^.$",
 ]  # fmt: skip
 
 
@@ -97,15 +98,19 @@ def test_a_tail_reads_a_progress_bar_once(ffd: Ffd, network: Network, monkeypatc
 
 
 @pytest.mark.parametrize("text", PATTERNS)
-def test_a_block_loses_no_matching_line(text: bytes) -> None:
+def test_a_block_loses_no_matching_line(text: str) -> None:
     rng, pattern = random.Random(1), re.compile(text)
-    assert required_texts(pattern) == ((text,) if text == b"NaN" else ())
+    assert required_texts(pattern) == ((b"NaN",) if text == "NaN" else ())
     for _ in range(300):
         lines = command.split(random_log(rng)[: rng.choice([20, 999])] + b"\n")
         found = [
             line for line in lines_that_may_match(b"".join(lines), pattern) if last_redraw(line, pattern) is not None
         ]
-        assert found == [line for line in lines if any(map(pattern.search, states_of(line)))]
+        assert found == [
+            line
+            for line in lines
+            if any(pattern.search(state.decode(errors="surrogateescape")) for state in states_of(line))
+        ]
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -430,3 +430,13 @@ def test_a_diverged_metric_replaces_the_last_finite_value(workdir: Path) -> None
     program = "import ffd, time; ffd.progress(1, 2, loss=0.05); time.sleep(0.5); ffd.progress(2, 2, loss=float('nan'))"
     run = ffd.submit({"tasks": {"t": {"command": [sys.executable, "-c", program]}}}).wait(check=True)
     assert run["t"].progress == {"step": 2, "total": 2, "loss": "nan"}
+
+
+def test_logs_and_follow_keep_lines_whole(workdir: Path) -> None:
+    lines = ["█" * 300_000, "a\u2028b\fc", "x" * 70_000]
+    program = 'print(chr(0x2588) * 300_000, "a\\u2028b\\fc", "x" * 70_000, sep="\\n", end="")'
+    tasks = {"long": {"command": ["python3", "-X", "utf8", "-c", program]}, "pair": {"gang": 2, "run": "printf end"}}
+    run = ffd.submit({"name": "lines", "tasks": tasks}).wait()
+    assert list(run["long"].follow()) == lines
+    assert run["long"].logs() == "\n".join(lines)
+    assert run["pair"].logs() == "==> pair[0]#1:0 <==\nend\n==> pair[0]#1:1 <==\nend\n"

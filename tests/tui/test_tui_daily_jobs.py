@@ -352,3 +352,22 @@ async def test_a_sweep_without_an_objective_shows_the_range_of_its_values(real: 
     await eventually_async(lambda: real.list(states=("succeeded",)))
     async with opened(real, "workflows") as driver:
         assert "[1]" not in await driver.until("loss=2..3")
+
+
+async def test_the_log_view_its_search_and_the_preview_report_a_gap(tmp_path_factory, monkeypatch) -> None:
+    values = {"daemon": {"state_dir": str(tmp_path_factory.mktemp("d"))}, "limits": {"log_bytes": 4_096}}
+    async with bootstrap.running(settings.build(values, "")) as running, await Client.connect(running.address) as real:
+        await real.submit(job("a", "echo first; seq -f %09000g 20; echo middle; seq -f %09000g 200; echo last"))
+        await reach(real, "a", "succeeded")
+        async with opened(real, "logs a") as driver:
+            await driver.until("last", "ended")
+            await driver.press("b")
+            await driver.until("last", "ended")
+            texts = [entry.text for entry in driver.app.screen.log_lines.entries]
+            assert (texts[0], texts[-1]) == ("first", "last")
+            assert sum(text.endswith("of this log were truncated --") for text in texts) == 1
+            await driver.paste("/middle\n")
+            await driver.until("0 found in what is left of the log")
+        monkeypatch.setattr("ffd.tui.screens.run_preview.TAIL_BYTES", 1 << 20)
+        async with Dashboard(real, start="overview").run_test(size=(180, 48)) as pilot:
+            await Driver(pilot.app, pilot).until("of this log were truncated --", "last")

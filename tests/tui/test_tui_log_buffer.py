@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from rich.style import Style
 from textual.app import App
 
@@ -28,3 +29,18 @@ def test_a_lost_range_is_shown_after_the_line_that_it_cut() -> None:
     assert assembler.take("t", LogLines("t", 0, 1, 0, 0, b"cut", 0, 3), False) == []
     entries = assembler.take("t", LogLines("t", 0, 1, 0, 9, b"", 6, 9, "expired"), False)
     assert [entry.text for entry in entries] == ["cut", "-- bytes 3 to 9 of this log have expired --"]
+
+
+@pytest.mark.parametrize(
+    ("data", "shown"),
+    [
+        (b"cut\r\nwhole\r\n", ["whole"]),
+        (b"8%\r99%\r100%", ["100%"]),
+        (b"end of a long line", ["end of a long line"]),
+        (b"cut\n\rbatch 7\x1b[A\r       \r\n\x1b[2K\x1b]8;;file:///a\x1b\\a\x1b]8;;\x1b\\\n", ["batch 7", "a"]),
+    ],
+)
+def test_a_tail_shows_whole_lines_and_the_last_state_of_a_bar(data: bytes, shown: list[str]) -> None:
+    assembler = log.LineAssembler()
+    entries = assembler.take("t", LogLines("t", 0, 1, 0, 9, data, 0, 9 + len(data)), True) + assembler.end()
+    assert [entry.text for entry in entries] == shown

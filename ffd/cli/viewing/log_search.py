@@ -27,7 +27,7 @@ PAGE_COUNT = 100  # workflows fetched per request
 class Search(NamedTuple):
     """What to search for. `project` is "" for all of the caller's projects, and `until_at_ms` is 0 for the present."""
 
-    pattern: re.Pattern[bytes]
+    pattern: re.Pattern[str]
     project: str
     since_at_ms: int
     until_at_ms: int
@@ -41,7 +41,7 @@ class TooManyMatches(Exception):
 class MatchPrinter(Printer):
     """A `Printer` that starts each line with the workflow's reference, and prints at most `remaining` lines."""
 
-    def __init__(self, tasks: Mapping[str, TaskPage], pattern: re.Pattern[bytes], ref: str, remaining: int) -> None:
+    def __init__(self, tasks: Mapping[str, TaskPage], pattern: re.Pattern[str], ref: str, remaining: int) -> None:
         super().__init__(tasks, False, pattern)
         self.ref = ref
         self.remaining = remaining
@@ -106,15 +106,15 @@ async def _search_workflow(client: Client, ref: str, search: Search, printer: Ma
         follow=False,
         search_texts=required_texts(search.pattern),
     )
-    async with aclosing(cast("AsyncGenerator[object]", batches)):  # `take` raises at the limit.
+    async with aclosing(cast("AsyncGenerator[object]", batches)):  # The printer raises at the limit.
         async for batch in batches:
             if printer.tasks or any(_may_print(lines, search.pattern) for lines in batch.lines):
                 printer.tasks = printer.tasks or {task.name: task async for task in client.all_tasks(ref)}
-                printer.take(batch.lines)
+                printer.take_in_order(batch.lines)
     printer.end()
 
 
-def _may_print(lines: LogLines, pattern: re.Pattern[bytes]) -> bool:
+def _may_print(lines: LogLines, pattern: re.Pattern[str]) -> bool:
     if lines.dropped_bytes or lines.dropped_reason or (lines.data and not lines.data.endswith(b"\n")):
         return True
     return bool(lines_that_may_match(lines.data, pattern))

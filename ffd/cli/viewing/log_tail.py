@@ -15,6 +15,8 @@ from ffd.protocol.shapes import LogLines
 
 LINE_GUESS_BYTES = 256
 LINE_GUESS_GROWTH = 16
+CURSOR_UP = b"\x1b[A"
+MAX_BAR_DEPTH = 8
 
 
 async def print_tail(query: Query, count: int, printer: Printer) -> str:
@@ -101,6 +103,7 @@ class Tail:
         self._gap_end = lines.offset
 
     def _add_data(self, data: bytes) -> None:
+        data = _with_nested_bars_as_states(data)
         self._is_mid_line = not data.endswith(b"\n")
         feeds_count = 0
         if b"\n" in data:
@@ -137,6 +140,14 @@ class Tail:
                 unfinished = [rest]
                 extra_count = 0
         yield b"".join(unfinished)
+
+
+def _with_nested_bars_as_states(data: bytes) -> bytes:
+    """Replace each move of the cursor up and back down with a carriage return. tqdm redraws its inner bars this way."""
+    if CURSOR_UP + b"\n" in data:
+        for depth in range(MAX_BAR_DEPTH, 0, -1):
+            data = data.replace(CURSOR_UP * depth + b"\n" * depth, b"\r")
+    return data
 
 
 def _from_last_state(data: bytes) -> bytes:

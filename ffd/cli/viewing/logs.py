@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 LINE = re.compile(rb"[^\n]*\n|[^\n]+")
 FIRST_FAIL = "first-fail"
 MAX_LINE_BYTES = 64 << 10  # longer lines are printed in pieces to limit memory use
+MAX_SEARCHED_LINE_BYTES = 4 << 20  # the same with --grep, which cannot match across two pieces
 BAR_SECONDS = 1.0  # minimum interval between progress bar updates on a terminal
 SEARCH_PERIOD_MS = 86_400_000
 SEARCH_MATCHES_COUNT = 1_000
@@ -70,17 +71,17 @@ class RanksType(click.ParamType["tuple[int, ...] | str"]):
         return tuple(sorted({int(part) for part in value.split(",")}))
 
 
-class PatternType(click.ParamType["re.Pattern[bytes]"]):
-    """A click parameter type for a regular expression that matches log lines as bytes."""
+class PatternType(click.ParamType["re.Pattern[str]"]):
+    """A click parameter type for a regular expression."""
 
     name = "REGEX"
 
     def convert(
-        self, value: str | re.Pattern[bytes], param: click.Parameter | None, ctx: click.Context | None
-    ) -> re.Pattern[bytes]:
+        self, value: str | re.Pattern[str], param: click.Parameter | None, ctx: click.Context | None
+    ) -> re.Pattern[str]:
         try:
-            return re.compile(value.encode()) if isinstance(value, str) else value
-        except re.error as error:
+            return re.compile(value)
+        except (re.error, OverflowError, RecursionError) as error:
             raise click.BadParameter(f'"{value}" is not a valid regular expression: {error}') from None
 
 
@@ -130,7 +131,7 @@ def logs(
     follow: bool,
     tail: int | None,
     since_ms: int | None,
-    grep: re.Pattern[bytes] | None,
+    grep: re.Pattern[str] | None,
     ranks: tuple[int, ...] | str | None,
     attempt: int | None,
     until_ms: int | None = None,
@@ -213,9 +214,11 @@ async def _print_logs(query: Query, printer: Printer, tail: int | None, follow: 
     if tail is None or follow:
         async for batch in query.batches(follow=follow, cursor=cursor):
             await printer.add_new_tasks(query.client, query.target.workflow, batch.lines)
-            printer.take(batch.lines)
             if follow:
+                printer.take(batch.lines)
                 printer.show_unfinished(batch.lines)
+            else:
+                printer.take_in_order(batch.lines)
     printer.end()
 
 
@@ -383,7 +386,7 @@ class Printer:
     """
 
     def __init__(
-        self, tasks: Mapping[str, TaskPage], is_one: bool, grep: re.Pattern[bytes] | None = None, is_clean: bool = False
+        self, tasks: Mapping[str, TaskPage], is_one: bool, grep: re.Pattern[str] | None = None, is_clean: bool = False
     ) -> None:
         self.tasks = tasks
         self._looked_up: set[str] = set()  # the tasks that had logs but were not in `tasks`
@@ -409,30 +412,41 @@ class Printer:
             self.tasks = {page.name: page async for page in client.all_tasks(ref)}
             self._looked_up |= unknown
 
+    def take_in_order(self, batch: Iterable[LogLines]) -> None:
+        """Do the work of `take` for logs that arrive one after another, so that each ends the log before it."""
+        for lines in batch:
+            if self.partial and stream_of(lines) not in self.partial:
+                self.end()
+            self._take(lines)
+        sys.stdout.flush()
+
     def take(self, batch: Iterable[LogLines]) -> None:
         """Print the complete lines in a batch of log data, and buffer any partial lines."""
         for lines in batch:
-            stream = stream_of(lines)
-            if lines.dropped_bytes or lines.dropped_reason:
-                self._end_cut_line(stream, lines)
-                self.report_gap(lines)
-            if lines.data:
-                (self._mid_line.discard if lines.data.endswith(b"\n") else self._mid_line.add)(stream)
-            data = self.partial.pop(stream, b"") + lines.data
-            complete_end = data.rfind(b"\n") + 1
-            if self.is_exact and not self.has_prefixes:
-                complete_end = max(complete_end, data.rfind(b"\r") + 1)  # pass progress bar updates through to a pipe
-            self.block(stream, data[:complete_end])
-            rest = data[complete_end:]
-            if self.is_raw and self.grep is not None:
-                rest = self._print_old_states(stream, rest)
-            elif not self.is_exact:
-                rest = self._print_progress_bar(stream, rest)
-            if len(rest) >= MAX_LINE_BYTES:
-                self.lines(stream, [rest])
-            elif rest:
-                self.partial[stream] = rest
+            self._take(lines)
         sys.stdout.flush()
+
+    def _take(self, lines: LogLines) -> None:
+        stream = stream_of(lines)
+        if lines.dropped_bytes or lines.dropped_reason:
+            self._end_cut_line(stream, lines)
+            self.report_gap(lines)
+        if lines.data:
+            (self._mid_line.discard if lines.data.endswith(b"\n") else self._mid_line.add)(stream)
+        data = self.partial.pop(stream, b"") + lines.data
+        complete_end = data.rfind(b"\n") + 1
+        if self.is_exact and not self.has_prefixes:
+            complete_end = max(complete_end, data.rfind(b"\r") + 1)  # pass progress bar updates through to a pipe
+        self.block(stream, data[:complete_end])
+        rest = data[complete_end:]
+        if self.is_raw and self.grep is not None:
+            rest = self._print_old_states(stream, rest)
+        elif not self.is_exact:
+            rest = self._print_progress_bar(stream, rest)
+        if len(rest) >= (MAX_LINE_BYTES if self.grep is None else MAX_SEARCHED_LINE_BYTES):
+            self.lines(stream, [rest])
+        elif rest:
+            self.partial[stream] = rest
 
     def _end_cut_line(self, stream: Stream, gap: LogLines) -> None:
         """Print the line that a gap cuts short, and end it so that it is not joined to the text after the gap."""
@@ -562,7 +576,8 @@ class Printer:
             return
         prefix = "" if is_continued else self._prefix(stream)
         if self.is_clean:
-            has_end = line.endswith(b"\n") or (b"\r" in line and not is_unfinished)
+            needs_feed = self.grep is not None or b"\r" in line
+            has_end = line.endswith(b"\n") or (needs_feed and not is_unfinished)
             line = self._shown_states(line, prefix) + (b"\n" if has_end else b"")
         if self.is_raw:
             needs_end = self.has_prefixes and not is_unfinished and not line.endswith(b"\n")

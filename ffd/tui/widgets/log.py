@@ -11,7 +11,7 @@ from rich.style import Style
 from textual.strip import Strip
 
 from ffd.display import terminal
-from ffd.protocol.log_text import describe_loss
+from ffd.protocol.log_text import describe_loss, last_redraw
 from ffd.protocol.shapes import LogLines
 from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
@@ -20,7 +20,7 @@ MAX_LINES = 50_000
 LINE_CHARS = 10_000  # longer lines are truncated
 MIN_WRAPPED_COLUMNS = 20
 PREFIX_STYLES = tuple(Style(color=name) for name in ("cyan", "magenta", "yellow", "green", "blue", "red"))
-COLOURS = re.compile(r"\x1b\[[0-9;:]*m")  # color codes are stripped because they would override our styles
+CUT_START = re.compile(rb"\A[^\r\n]*(?:\r\n?|\n)")  # the rest of the line or bar state in which a tail starts
 
 
 class Entry(NamedTuple):
@@ -58,7 +58,7 @@ class LineAssembler:
         cut_line = self._partial.pop(head, b"") if has_gap else b""
         if head not in self._styles:
             self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]
-            data = lines.data.partition(b"\n")[2] if is_end and lines.offset else lines.data
+            data = CUT_START.sub(b"", lines.data) if is_end and lines.offset else lines.data
         else:
             data = self._partial.pop(head, b"") + lines.data
         complete, newline, rest = data.rpartition(b"\n")
@@ -79,12 +79,12 @@ class LineAssembler:
 
 
 def as_text(line: bytes) -> str:
-    """Decode a log line and escape its control characters.
+    """Decode a log line, remove its colors, and escape other control characters.
 
     If carriage returns overwrite the line, as in a progress bar, only the final text is kept.
     """
-    shown = line.rstrip(b"\r").rpartition(b"\r")[2][:LINE_CHARS]
-    return terminal.cell(COLOURS.sub("", shown.decode(errors="backslashreplace")).expandtabs())
+    shown = (last_redraw(line) or b"")[:LINE_CHARS]
+    return terminal.cell(shown.decode(errors="backslashreplace").expandtabs())
 
 
 class Log(Lines):
