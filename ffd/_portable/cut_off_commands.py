@@ -1,10 +1,12 @@
-r"""Find the commands that lose their last options, so that the program runs with its defaults.
+r"""Find the shell commands that lose their last options by mistake, so that the program would run with its defaults.
 
 python train.py \           python train.py           run: >
   # --amp \                   --epochs 3                python train.py
   --epochs 3                                            # --amp
                                                         --epochs 3
 a comment ends the command  the `\` is missing        YAML joins the lines, so all of them become the comment
+
+The checks at submission use this for `run` scripts and for the script files that a task runs.
 """
 
 from __future__ import annotations

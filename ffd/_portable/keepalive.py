@@ -1,4 +1,8 @@
-"""What the task wrapper, the SDK and the daemon agree on about keepalives."""
+"""The timing of keepalives, which the task wrapper, the SDK and the daemon share.
+
+A task with a progress timeout sends them, so that the daemon can tell a hung program from one that cannot reach it. See
+`ffd._runner.keepalive`.
+"""
 
 PHASE = "keepalive"
 PER_TIMEOUT_COUNT = 10

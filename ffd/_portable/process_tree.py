@@ -7,6 +7,8 @@ program's processes when the signal arrives, and waits for all of them. The log 
 The wait needs no limit, because the runtime kills everything when the grace period ends.
 
 Scripts import this module by its path, so it may import only the standard library.
+
+Start with `ProgramProcesses`. `ProcessStat` and the small functions also serve other readers of /proc.
 """
 
 from __future__ import annotations

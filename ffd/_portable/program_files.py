@@ -4,6 +4,9 @@
                                                            └─►  conf.yaml
 
 The search only looks at text, so it misses the files whose names a program computes.
+
+`used_files` is the search, and returns paths. `shell_scripts` and `program_files` return the files' text. A `Word` is a
+possible file or module name with its role in the command (see `command_words`).
 """
 
 from __future__ import annotations

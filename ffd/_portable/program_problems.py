@@ -1,4 +1,4 @@
-"""Check the files that tasks need in order to start, and describe each problem.
+"""Check at submission that the files that tasks need in order to start exist and have valid syntax.
 
 The daemon lists the files (`api.submit.task_programs`). Whoever has them checks them: the client for a new snapshot,
 because a dry run uploads nothing and only the client knows what it left out, and the daemon in other cases.

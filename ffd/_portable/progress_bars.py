@@ -1,7 +1,7 @@
-r"""Thin the superseded states of progress bars in a task's output, before the output gets its offsets.
+r"""Drop most redraws of progress bars from a task's output, before it is written to the log.
 
 A bar that is redrawn ten times a second prints over 1 GB in two weeks. Its log keeps one state every `INTERVAL_S`.
-A larger limit alone would let a few such runs fill the disk, and thinning a stored log would change its offsets.
+A larger limit alone would let a few such runs fill the disk, and thinning a stored log would move readers' offsets.
 
 A *state* is text after a carriage return. Its *shape* is that text without numbers, punctuation and drawing characters.
 A state is dropped only if all of these hold:

@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple, Union, cast, get_args
 RECORD_PREFIX = "FFD_ARTIFACT_"  # starts the line of every record except a `Failure`
 FAILURE_PREFIX = "FFD_FAILURE="
 UNKNOWN = "-"  # written for a field that has no value
-PREDATES = "+old"
+PREDATES = "+old"  # the tag of an `OldArtifact`
 MAX_NUMBER_CHARS = 20
 MAX_DOUBT_CHARS = 500  # Kubernetes passes on only 4 KiB of the file.
 MAX_LOST_INPUT_CHARS = 900  # for the same reason

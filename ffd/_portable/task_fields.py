@@ -1,4 +1,4 @@
-"""The rule by which task fields override others: those of a task its `defaults`, and `.options()` those of `@ffd.task`.
+"""Merge a task's fields over the workflow's `defaults`, and those of `.options()` over those of `@ffd.task`.
 
 Maps are merged recursively, while lists and scalars are replaced. A shorthand is expanded before it is merged with a
 map, so `retry: 3` is treated as `retry: {max: 3}`. The compiler and the standalone SDK share this module.
@@ -12,6 +12,7 @@ from typing import Any
 # Marks a document that `@ffd.workflow` submits. Stored runs and schedules have this label.
 PYTHON_LABEL = "ffd-python"
 ONE_LINE_TASK = "main"  # the task that `ffd run -- COMMAND` builds
+# A field with a shorthand -> the key that the shorthand sets
 _SHORT_FORMS = {"retry": "max", "gang": "replicas", "timeout": "run", "topology": "level"}
 _PACKAGE_FIELDS = ("requirements", "project", "extras")
 _TYPED_GPUS = re.compile(r"((?:[A-Za-z]|[0-9]{3})[A-Za-z0-9_.-]{0,62}):([0-9]{1,4})")

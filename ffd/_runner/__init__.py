@@ -6,4 +6,11 @@ and `sidecar` have processes of their own. `flight_recorder` reports where the r
 
 This package is part of the standalone SDK, so it runs on Python 3.9 without dependencies. It may import `ffd.sdk` and
 `ffd._portable`.
+
+Common terms:
+
+* The *plan* is the runtime's instructions to the wrapper (`setup.Plan`).
+* The *private directory* is a replica's own directory, into which the code snapshot is unpacked.
+* A *phase* is a message to the daemon (`daemon_link`).
+* A *doubt* is a warning, stored with the run, that its result may be wrong.
 """

@@ -1,7 +1,8 @@
 """Warn of checkpoints that are deleted with the pod.
 
-The task wrapper does so in `progress_watch`. In a pod without it, the relay uses `LossWatch`. Every relay imports this
-module, so it loads the SDK only to send a warning.
+This happens on Kubernetes if the checkpoint directory is on no volume. The task wrapper warns in `progress_watch`. A
+pod without that wrapper uses `LossWatch` in its relay, the process that copies the log (`sidecar.relay`). Every relay
+imports this module, so it loads the SDK only to send a warning.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Report new files in the checkpoint directory as progress, for programs that do not import ffd.
 
+The daemon uses these reports to tell an attempt that advanced before it failed from one that fails repeatedly at the
+same place. The entry point is `reporting_checkpoints`.
+
 A file counts once the program has outlived it by `scheduling.progress_ms`, so a crash during a save is no progress.
 After a stop, the remaining files are reported at once, because many programs save only when they are asked to stop.
 Logs, settings and temporary files never count, because a program writes them even if it then fails at its first step.

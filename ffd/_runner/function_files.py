@@ -1,4 +1,4 @@
-"""Account for the files that a function of a Python workflow leaves in its private directory.
+"""Warn of results that a Python task leaves unsaved in its private directory, and clean up ffd's own files there.
 
     models/model.pkl                    is neither returned nor an artifact, so the run gets a doubt; a pod stores it
     ffd-outputs/result.pickle           is deleted once it is stored

@@ -1,4 +1,6 @@
-"""Show the daemon that it can hear a task that has a progress timeout (see `ffd.daemon.execution.activity`).
+"""Send keepalives, so that the daemon can tell a hung program from one that cannot reach it.
+
+Only a task with a progress timeout needs them (see `ffd.daemon.execution.activity`).
 
 The wrapper of rank 0 sends the keepalives, because a hung program may block every thread of its own process. While they
 fail, it says so in the log, which then shows that the replica is cut off and not frozen. Those notices would hide a

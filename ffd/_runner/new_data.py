@@ -1,6 +1,8 @@
-"""Deliver the files that a sweep's trials create in a data directory of which each trial has its own copy.
+"""Copy the files that a sweep's trials create in their private copies of a data directory back to the user's.
 
-Such a directory has code, so only its other entries are links to the user's files (`cli.running.one_line.data_code`).
+This serves the sweeps of one-line jobs. Trials normally reach the user's data directory through a link. If it also
+contains code, each trial gets a copy in which only the other entries are links (`cli.running.one_line.data_code`). New
+files then land in that copy. To *deliver* a file is to copy it to the user's directory.
 
     A new file                                          When all trials have ended
     data/pred-1.csv, from one of several trials         is copied to the user's data/

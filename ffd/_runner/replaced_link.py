@@ -1,4 +1,7 @@
-"""Follow what a program has done to the link at its `checkpoint.path`, which it takes for an ordinary directory.
+"""Keep a task's checkpoint although its program has moved, replaced or copied the link at `checkpoint.path`.
+
+ffd makes a relative `checkpoint.path`, such as `out`, a link to the checkpoint directory. The program takes it for an
+ordinary directory:
 
     The program ran                  After it has ended
     mv out results/model             the moved link counts as the checkpoint directory, so `results` is stored whole

@@ -1,4 +1,4 @@
-"""Find the unchanged files among those that a one-line job's script has copied into its private directory.
+"""Find the unchanged files that a one-line job's script has copied into its private directory, to delete them at exit.
 
 The script appends the output of `cksum` for each copy to the file $_FFD_COPIES. Stored workflows rely on that name.
 """

@@ -1,4 +1,6 @@
-"""Keep probing one run of a service's program, and end it if it stays silent for `ready.lost_after`.
+"""Kill a service's program if it stops answering its `ready` probe for `ready.lost_after`.
+
+`service_role` creates a `Watch` for each start of the program. Without a restart left, the daemon fails the attempt.
 
     lost_after: 4m    0:00  a probe passes, for the first time in this run
                       0:10  a probe begins, and gets no response: the silence begins

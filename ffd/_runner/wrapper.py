@@ -1,11 +1,12 @@
-"""The task wrapper, which runs the program of a task that needs staging (`ffd.core.workflow.files.staging`).
+"""The task wrapper, which prepares a task's code, environment and inputs, runs its program and stores its artifacts.
 
     set up ──► wait for the gang ──► run the program ──► store artifacts ──► remove unchanged copies
     └─ the attempt is launching ─┘   └──────────────── the attempt is running ────────────────────┘
 
-It also runs all replicas of a gang that has a service, whose program starts without waiting (`service_role`).
+This work is called *staging*, and `ffd.core.workflow.files.staging` says which tasks need it. The wrapper also runs all
+replicas of a gang that has a service, whose program starts without waiting (`service_role`).
 
-Both runtimes start it as described in `ffd.plugins._runtime.staging`. It exits with the program's status. If the
+The runtimes start it as described in `ffd.plugins._runtime.staging`. It exits with the program's status. If the
 wrapper itself fails, it writes the reason to the log and as a `Failure` record to $FFD_OUTPUT, and exits with 1.
 Before it exits with a status other than 0, it stores the artifacts with `store_on_failure` (`artifacts.failure_store`).
 

@@ -2,7 +2,7 @@
 
 YAML aliases, `defaults`, `storage` and sub-workflows all copy parts of a file. For example, a file of 400 KB with
 100 KB of `defaults` and 10,000 tasks expands to 1 GB. The compiler adds each copy to a `Budget` before it makes the
-copy, and stops at the first limit that is exceeded. `subworkflow_counting.py` does this for sub-workflows.
+copy, and stops at the first limit that is exceeded. `subworkflows.counting` does this for sub-workflows.
 """
 
 from __future__ import annotations

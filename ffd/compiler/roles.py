@@ -1,4 +1,4 @@
-"""Compile a task's `roles`.
+"""Compile a task's `roles`, with which the replicas of one gang run different programs.
 
     rl:
       env: {SEED: 1}
@@ -9,6 +9,8 @@
 Each gang role is merged into a copy of the task, by the rule for `defaults`, and compiled like any other task.
 `core.roles.join_roles` then makes one task of the results. An error in a merged field is reported where the value was
 written: in the role, in the task or in `defaults`.
+
+The *lead* is the first role that is not a service. A *part* is one role, compiled as a task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Validate the addresses that a daemon gives to its tasks and clients."""
+"""Choose and validate the address that a daemon *advertises*, which is where its tasks and clients connect to it."""
 
 from __future__ import annotations
 

@@ -8,6 +8,8 @@
 A client that does not ask gets no heartbeats, because it could take them for data.
 
 Heartbeats also keep a proxy from noticing that their receiver is dead, so each side watches for those of the other.
+
+Either side sends with a `Sender`, and watches the other with `on_silence`. The client reads through a `Receiver`.
 """
 
 from __future__ import annotations

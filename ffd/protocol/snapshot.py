@@ -1,4 +1,4 @@
-"""Split a state snapshot into chunks for streaming, and reassemble it.
+"""Split a snapshot of the daemon's state into chunks for streaming to a client, and reassemble it.
 
 Each chunk is a MessagePack-encoded `Rows` object with a subset of the rows. The client imports this module, so keep its
 imports lightweight.

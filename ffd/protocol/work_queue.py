@@ -1,4 +1,7 @@
-"""The request with which a worker takes its next value from its task's work queue, and the response."""
+"""The messages of `ffd.work_queue`, with which the items of a fan-out share a list of values.
+
+Each item is a *worker*, which asks the daemon for its next value.
+"""
 
 from __future__ import annotations
 

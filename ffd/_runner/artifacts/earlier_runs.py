@@ -1,7 +1,11 @@
-"""Compare a stored artifact with what the same task and item left at its path in an earlier run.
+"""Warn if a stored artifact contains what the same task and item left at its path in an earlier run.
 
-The rules are those of the shell wrapper's `ffd/plugins/_runtime/shell_wrapper/earlier_runs.sh`. The record has three
-lines: the work's digest and the artifact's checksum, the path, and the files that the task wrote, as JSON.
+The task wrapper calls `compare_runs` after the upload. An artifact that the program did not touch is fine if it is
+*finished work*: an earlier run did the same work and left the same content. The rules are those of
+`ffd/plugins/_runtime/shell_wrapper/earlier_runs.sh`.
+
+Each run leaves a `.made` file for the next, with three lines: the work's digest and the artifact's checksum, the path,
+and the files that the task wrote, as JSON.
 """
 
 from __future__ import annotations

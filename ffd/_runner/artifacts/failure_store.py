@@ -10,6 +10,9 @@ Nothing here changes how the attempt ends. A problem only goes to the log, and t
 
 The replicas of a gang cannot rely on each other at this point, so each stores its own copy, and nothing is merged.
 A path that they share is stored by rank 0, once the other programs have ended.
+
+The task wrapper waits for the program inside `FailureStore.watching`, calls `note_stop` on SIGTERM, and calls `store`
+before it exits with a status other than 0.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ because an untouched copy must not undo the change of another replica:
     stored          model (rank 1's)  config  shard-1
 
 A file is named by the part of its path that follows the artifact's, such as `/model`, or "" for the artifact itself.
+
+Each replica creates `InitialFiles` before its program starts. Afterwards, the other replicas send their `changes`, and
+rank 0 calls `apply` with each downloaded copy. A file's *signature* is its device, inode, size and mtime.
 """
 
 from __future__ import annotations

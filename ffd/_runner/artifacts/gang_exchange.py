@@ -1,4 +1,7 @@
-"""The messages with which a gang stores its artifacts (see `gang_store`), from the side of rank 0 and of the others.
+"""Exchange the messages with which the replicas of a gang upload one merged artifact (see `gang_store`).
+
+The replicas meet at three *phases*, where the daemon passes on their *parts*: short named texts, mostly the digests of
+JSON blobs. Rank 0 calls `assemble`. The others call `list_copies`, `await_layouts` and `upload_shares`, in this order.
 
     Phase         The other ranks send           Rank 0 answers, in its next phase
     "listed"      NAME.list, their `Listing`     NAME.layout, a `Layout`, or NAME.refused if the artifact does not fit
@@ -6,7 +9,7 @@
     "finished"    their copy of any other artifact
 
 A replica that fails at a step leaves its message out. The artifact is then copied in the last phase, which retries
-what may pass and reports what does not.
+temporary errors and reports permanent ones.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ LIST, LAYOUT, SHARE, STORED = ".list", ".layout", ".share", ".stored"
 REFUSED = ".refused"
 REASON_CHARS = 300
 NO_COPY = "-"  # in place of the list of a replica that shares the artifact's path with rank 0
-KEEP_S = 3600.0  # how often a waiting replica uses its blobs, which are otherwise collected after a day
+KEEP_S = 3600.0  # how often a waiting replica marks its blobs as used; unused ones are deleted after a day
 
 Parts = dict[str, str]
 

@@ -1,4 +1,6 @@
-"""Merge the replicas' file lists of an artifact, without their content. The rules are those of `gang_changes`.
+"""Merge the file lists of a gang's copies of an artifact, from which `gang_store` plans the upload.
+
+No content is needed. The rules are those of `gang_changes`: only changes count, and the lower rank wins a conflict.
 
     rank 0 lists    config  shard-0                 config    rank 0's, compared with rank 1's for a warning
     rank 1 lists    config  shard-1         ──►     shard-0   rank 0's

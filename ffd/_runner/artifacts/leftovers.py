@@ -1,8 +1,10 @@
 """Notice that a stored artifact still has files from an attempt that did not succeed.
 
-This matters only if the artifact's path outlives the attempt. The method is that of the shell wrapper, which
-`ffd/plugins/_runtime/shell_wrapper/leftovers.sh` describes. The record has three lines: the attempt that wrote it,
-the path, and the files that were there before, as JSON.
+This matters only if the artifact's path outlives the attempt. The task wrapper creates `Leftovers` before the program
+starts, and calls `finish` after a success. The method is that of `ffd/plugins/_runtime/shell_wrapper/leftovers.sh`.
+
+An attempt leaves a small file, the *record*, for the next one. It has three lines: the attempt that wrote it, the path,
+and the files that were there before, as JSON.
 """
 
 from __future__ import annotations

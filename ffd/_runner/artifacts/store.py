@@ -12,6 +12,9 @@ pass their copies to rank 0 through the blob store, and rank 0 merges the files.
 
 A copy that fails does not repeat the program. The attempt fails with the cause `output` once the other artifacts have
 been copied, and its message says where the files of each artifact are.
+
+The task wrapper calls `locate_artifacts` before the program starts, and `store_artifacts` afterwards. To *register* an
+artifact is to report its size, checksum and URI in $FFD_OUTPUT.
 """
 
 from __future__ import annotations

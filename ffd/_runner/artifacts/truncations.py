@@ -1,5 +1,7 @@
 """Find out which files a program empties, so that a retry's `>` can be told from `>>`.
 
+`leftovers` needs this: a file that the retry has emptied no longer holds anything from the failed attempt.
+
 Neither a file's metadata nor its content shows the difference: "1 2" may become "1 2 3" either way. But when Linux
 truncates a file, it also discards the private copies of its pages. This module therefore maps the first page of each
 file privately and writes a random marker there, which does not change the file. If the marker is gone later, so is all

@@ -1,4 +1,4 @@
-"""Follow the event files that one replica writes in a directory and its subdirectories.
+"""Follow the TensorBoard event files that one replica writes below a directory, and pass their points to `LastValues`.
 
 Only what this attempt writes counts. Who reads a file depends on who else can write beside it:
 

@@ -1,6 +1,9 @@
-"""Choose the writer that each metric comes from, and know its last value, or that the last value is in doubt.
+"""Track the last value and the extremes of each metric, from which a task with `metrics` gets its outputs.
 
-A metric has one writer at a time, which is an event file or the log:
+`event_directory` and `log_lines` call `LastValues.add` for each point, and `reader` calls `outputs` at the end. A *tag*
+is a metric's name in its source. A *doubt* here is only a reason to distrust a value, and not a doubt of the run.
+
+A metric has one *writer* at a time, which is an event file or the log:
 
     file A   loss loss loss                    file A   loss loss loss loss
     file B                  loss loss          file B       loss loss loss

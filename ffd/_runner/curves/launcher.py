@@ -1,4 +1,6 @@
-"""The task wrapper's side: start the reader process, give it a copy of the program's output, and collect its result.
+"""Start the process that reads a task's `metrics` (`reader`), feed it the program's output, and collect its result.
+
+The task wrapper creates a `MetricsReader` before the program starts, calls `finish` after its end, and then `close`.
 
 With a `regex`, the program prints to a pipe. One thread copies the pipe to the log and to a bounded queue, and another
 passes the queue on to the reader. If the reader falls behind or dies, only the queue loses data.

@@ -1,4 +1,6 @@
-"""The reader process, which the task wrapper forks beside the program. Its standard input is a socket to the wrapper.
+"""Run the process that reads a task's `metrics` from event files and log lines, and sends them to the daemon.
+
+`launcher` forks it from the task wrapper. Its standard input is a socket to the wrapper.
 
     reader                                       wrapper
     notes the event files that exist  ── READY ──►  starts the program
@@ -32,6 +34,7 @@ from ffd._runner.curves.sender import Sender
 from ffd._runner.daemon_link import DaemonLink
 
 FRAME = struct.Struct("<cI")  # the kind of a frame, and the length of its data
+# The kinds: some output, a sign that output was dropped or may still be buffered, and the two ways to end.
 OUTPUT, GAP, HELD_BACK, SUCCEEDED, FAILED = b"o", b"g", b"h", b"s", b"f"
 SKIP_REASONS = {
     GAP: "skipped some output, because it was printed faster than the `regex` reads it",
@@ -42,7 +45,7 @@ READY = b"ready\n"
 SIGNED_LINE = "signed line"  # the entry of the result that has `LogLines.signed_line`; no output can have this name
 NICENESS = 10
 POLL_S, QUIET_POLL_S = 1.0, 10.0  # the second is for a replica other than rank 0 until it has event files
-WORK_S, PAUSE_FACTOR = 0.05, 9
+WORK_S, PAUSE_FACTOR = 0.05, 9  # after `WORK_S` of work, pause for this many times its CPU time
 SEND_PATIENCE_S = {SUCCEEDED: 5.0, FAILED: 3.0}  # A failure must be reported soon, because its gang waits for that.
 
 

@@ -1,4 +1,4 @@
-"""Send the reader's points to the daemon, at the pace that the daemon asks for.
+"""Send the metric points that `reader` finds to the daemon, at the pace that the daemon asks for.
 
 A thread does the sending, so that reading continues while the daemon is unreachable. Each group of metrics has its own
 buffer. With one buffer, a program that writes many metrics at each step would cause several requests per step.

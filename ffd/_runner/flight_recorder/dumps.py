@@ -1,4 +1,6 @@
-"""Read flight recorder dumps. PyTorch writes them in `torch/csrc/distributed/c10d/FlightRecorderDetail.hpp`.
+"""Find out in which NCCL call each rank of a hung program waited, from PyTorch's flight recorder dumps.
+
+`report` runs `main` as a subprocess. The format is defined in `torch/csrc/distributed/c10d/FlightRecorderDetail.hpp`.
 
 A dump is a pickle of plain data, with the rank's latest calls, oldest first:
 

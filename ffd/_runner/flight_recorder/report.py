@@ -1,4 +1,7 @@
-"""Find the dumps of a replica's ranks, and tell the replica's log and the daemon what they say."""
+"""Report where a replica's ranks waited, from PyTorch's flight recorder dumps, to its log and to the daemon.
+
+Here a *rank* is one process of the distributed program, so a replica can have several. `watch` calls `DumpReporter`.
+"""
 
 from __future__ import annotations
 

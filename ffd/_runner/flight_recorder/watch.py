@@ -1,4 +1,7 @@
-"""Note which ranks a replica runs, and report their dumps when the program fails or is stopped."""
+"""Watch a distributed PyTorch program, and report its flight recorder dumps when it fails or is stopped.
+
+The task wrapper calls `DumpWatch.start` once the program runs, `note_stop` on SIGTERM, and `finish` before it exits.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A directory of read-only inputs, with the locks and the eviction of `env_store`.
+"""Keep one copy of each read-only input on a machine, which the tasks of a project share (see `shared_inputs`).
+
+The locks and the eviction are those of `python_env.env_store`. KEY is a digest that identifies the input's content.
 
     PROJECT/KEY-0/content      the file or directory to which tasks get links (see `private_tree`)
     PROJECT/KEY-0/signature    a digest of its files' metadata, taken right after the download

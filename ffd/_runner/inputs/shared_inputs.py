@@ -1,4 +1,8 @@
-"""Give a replica links to its read-only inputs, and check these inputs after its program has run."""
+"""Give a replica links to its read-only inputs, and check these inputs after its program has run.
+
+The links lead to one copy on the machine (`input_store`), which saves each task a download. The task wrapper calls
+`SharedInputs.link` during the setup, `finish` after the program has ended, and `release` before it exits.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Keep one attempt's checkpoints, and bring the daemon's list of them up to date."""
+"""Keep one attempt's checkpoints with hard links (`checkpoint.each`), and update the daemon's list of them.
+
+`watch` calls `scan` and `report` repeatedly. The daemon answers which checkpoints it has *released*, because they are
+no longer needed, and in which order to *evict* the others if space runs short (see `space`).
+"""
 
 from __future__ import annotations
 

@@ -7,7 +7,8 @@
     train.0.checkpoint-kept/ORDER, PRESENT        see `space` and `rollbacks`
     train.0.checkpoint-kept/OWNER                 the run, project and submitter, for whoever looks for free space
 
-See `root` for the other place in which these files can be.
+A checkpoint is *settled* once two scans have seen the same files, and *released* when the daemon no longer needs it.
+Its *marker* is the file that shows it to be complete (`files`). `root` chooses the directory for the links.
 """
 
 from __future__ import annotations

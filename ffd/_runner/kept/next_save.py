@@ -1,4 +1,4 @@
-"""Estimate the free space that the program's next save needs, from what its last saves wrote.
+"""Estimate the free space that the program's next checkpoint needs, so that `space` evicts kept ones in time.
 
 With checkpoints of 10 GB:
 
@@ -29,11 +29,11 @@ class NextSave:
         self._old_names = set(checkpoint_steps(links.directory, links.pattern))  # A cut save is not in progress.
 
     def ample_bytes(self) -> int:
-        """Return the space that is worth a spare checkpoint. This reads no files."""
+        """Return the free space below which spare checkpoints are evicted. This reads no files."""
         return AMPLE_SAVES_COUNT * self._checkpoint_bytes()
 
     def needed_bytes(self) -> int:
-        """Return the space that is worth even the best checkpoint."""
+        """Return the free space below which any checkpoint is evicted, even the best."""
         records = sorted(self._links.records.values())
         previous, newest = records[-2:][0], records[-1]
         if 0 < newest.saved_at_ms - previous.saved_at_ms < MAX_PAUSE_S * 1000:

@@ -1,4 +1,4 @@
-"""Choose the directory for a task's hard links by trying a link.
+"""Choose the directory for the hard links that keep a task's checkpoints (see `links`), by trying a link.
 
 Neither the mount nor the device shows whether a link will work: Lustre, XFS and ZFS refuse one between two project
 quotas. If the runtime's directory cannot hold the links, they go in a directory `.ffd-kept-*` beside the checkpoint

@@ -1,4 +1,4 @@
-"""Evict kept checkpoints, so that their links neither exceed the limit nor make a save fail.
+"""Evict kept checkpoints (see `links`), so that they neither exceed the size limit nor make a save fail.
 
 A link costs nothing while the program still has the file. With a limit of 20 GB and checkpoints of 10 GB:
 

@@ -1,6 +1,7 @@
-"""Run a program while its checkpoints are kept and reported. No failure of this work stops the program.
+"""Run the program of a task with `checkpoint.each`, while its checkpoints are hard-linked and reported to the daemon.
 
-Scans and reports have separate threads, so that a daemon that hangs does not delay the links.
+No failure of this work stops the program. Scans and reports have separate threads, so that a daemon that hangs does not
+delay the links. Both call a `CheckpointKeeper`.
 """
 
 from __future__ import annotations

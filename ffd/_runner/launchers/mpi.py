@@ -56,7 +56,11 @@ UNKNOWN_HOST = 255  # the exit code with which ssh reports its own errors
 
 
 class Mpi:
-    """The part of one replica in an MPI job."""
+    """The part of one replica in an MPI job, which `main` drives.
+
+    The leader, which is the first replica, enters `leading` and calls `start`. Its `on_message` then gets the exit
+    codes of the workers' commands. Every other replica calls `work`. All of them get signals through `pass_on`.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica

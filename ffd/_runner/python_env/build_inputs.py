@@ -1,5 +1,7 @@
 """Find out which files of the code snapshot the builds of local packages read outside their own directories.
 
+A change to such a file must cause a new build of the task's Python environment (see `setup` and `locking`).
+
     libs/parser/setup.py:    version = (Path(__file__).parents[2] / "VERSION").read_text()
 
 No search of the text finds every such path, so inotify reports what the build opens. The result is a *record* with the

@@ -1,4 +1,7 @@
-"""Install the packages of a lock file into a virtual environment. `locking` describes the format."""
+"""Install the packages of a lock file into a task's virtual environment, for `locking.build`.
+
+`locking` describes the format, including the keys of `header`. The *mirror* is the operator's replacement for PyPI.
+"""
 
 from __future__ import annotations
 

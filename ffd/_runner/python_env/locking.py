@@ -1,5 +1,8 @@
 """Resolve a task's `python` field to a lock file, and build a virtual environment from a lock file.
 
+`setup` calls `resolve` in the *resolver task*, which ffd adds to the run, and `build` wherever the environment is
+missing. A *local package* is one that is installed from a path instead of an index.
+
 A lock file is uv's result as a `pylock.toml`, with the URL and the hash of each file. Its paths are relative to the
 snapshot's root. Its first line has the rest of what decides the environment:
 

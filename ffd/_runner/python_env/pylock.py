@@ -1,4 +1,6 @@
-"""Edit a `pylock.toml` (PEP 751) as uv writes it. The result is hashed, so a package is the text of its table.
+"""Read and edit a `pylock.toml` (PEP 751) as uv writes it, for the lock file of a task's Python environment.
+
+The result is hashed, so its formatting must stay. A `Package` is therefore the text of its table:
 
 [[packages]]
 name = "numpy"

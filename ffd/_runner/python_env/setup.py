@@ -4,6 +4,9 @@
     other tasks:    lock's checksum ──► a complete environment exists ──► put it on the PATH
                                     └─► download the lock and build one ──┘
 
+ffd adds the resolver task to the run, so that all tasks with the same request get the same versions. An environment's
+*key* is its name in `env_store`.
+
 The build of a local package may read any file of the snapshot, so an environment keeps a record of what was read (see
 `build_inputs`). If those files differ in the task's snapshot, their states become part of a new key, until an
 environment matches or has to be built.

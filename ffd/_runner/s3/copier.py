@@ -4,6 +4,8 @@ The task wrapper runs this module in a Python environment that has obstore. It r
 prints the result as JSON.
 
 Only the settings in the request are used, which `credentials` has chosen.
+
+`transfers` builds the request. `checks` verifies downloaded artifacts, and `ranges` downloads large objects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Run the `nvml` program, and summarize what it has printed. Nothing here waits for the GPU driver."""
+"""Measure the use of GPUs by running the `nvml` program as a child process. Nothing here waits for the GPU driver.
+
+`GpuMonitor.collect` summarizes its readings. The `*_command` functions also build the commands of one-off GPU checks.
+"""
 
 # `zip` has no `strict` in Python 3.9
 from __future__ import annotations

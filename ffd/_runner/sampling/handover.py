@@ -1,4 +1,6 @@
-"""Pass samples from the relay, which runs in the task's container, to the sidecar through a file beside the spool.
+"""Pass a pod's samples of GPU, CPU and RAM use to its sidecar, through a file beside the spooled log.
+
+The relay, which runs in the task's container, calls `publish`. The sidecar reads with a `SampleReader`.
 
 The file holds the newest samples and the number of samples so far: `[57, [SAMPLE 38, ..., SAMPLE 57]]`.
 """

@@ -1,4 +1,4 @@
-"""Merge a replica's consecutive samples into one, so that a report has the same size however rarely it is sent."""
+"""Merge consecutive samples of a replica's GPU, CPU and RAM use, so that a report's size does not grow with its age."""
 
 # `zip` has no `strict` in Python 3.9
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Tell whether a shell in which nobody types is still in use. It is if any of these holds:
+"""Tell whether an `ffd shell` in which nobody types is still in use, so that `host` stops only idle shells.
+
+It is in use if any of these holds:
 
     a job runs in the foreground          unless it reads keys (an editor, a REPL) or is a silent server (Jupyter)
     the task's processes use the CPU      such as a background job, or a notebook's kernel
@@ -78,6 +80,7 @@ def foreground_job(terminal: int) -> int:
 
 def _runs_job(shell: int, terminal: int) -> bool:
     """Return whether the foreground has a job that leaves the terminal in line mode."""
+    # Index 3 holds the terminal's local modes.
     return foreground_job(terminal) not in (0, shell) and bool(termios.tcgetattr(terminal)[3] & termios.ICANON)
 
 

@@ -1,4 +1,8 @@
-"""Copy a failed task's checkpoint into a shell, and collect the files that were written in the shell."""
+"""Copy a failed task's checkpoint into an `ffd shell`, and collect the files that were written in the shell.
+
+`setup` calls `copy_checkpoint` at the start. `host` calls `collect_changes` at the end, so that the files are stored as
+the shell's artifact.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""`ffd-shell serve`, the program of a shell's task. It owns the shell's terminal, and serves one viewer at a time.
+"""Run `ffd-shell serve`, the program of an `ffd shell` task, which owns the shell's terminal.
+
+A *viewer* is a connected `ffd-shell attach`. There is at most one, and a new viewer takes over from the previous one.
 
 The shell starts when the first viewer arrives, because it needs that viewer's terminal type and size. Its output never
 reaches the task's log. The program ends when the shell exits, nobody uses it, or the task is stopped.

@@ -1,5 +1,7 @@
 """Tell whether someone works in the task outside the shell's own terminal, as with SSH or `ffd exec`.
 
+`activity` asks this, so that an `ffd shell` is not stopped as idle meanwhile.
+
 Each such login or command is a Unix session. Two samples of a session show whether it is in use:
 
     ssh shell.7.ffd                     not at the prompt, until a key changes the terminal's access time

@@ -1,4 +1,8 @@
-"""The task wrapper's steps for a shell. `ffd.views.shell_source` describes the settings in the plan's `shell`."""
+"""Prepare the task of an `ffd shell`: copy the original task's checkpoint, and write the shell's commands.
+
+The task wrapper calls `provide_checkpoint` and later `provide_commands`. The *source* is the task or ended shell that
+this shell reproduces. `ffd.views.shell_source` describes the settings in `shell`.
+"""
 
 from __future__ import annotations
 

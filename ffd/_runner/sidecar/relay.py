@@ -1,4 +1,6 @@
-"""The relay: the main process of a task's container, which copies the program's output to the spool and to its own.
+"""Run a pod's program, and copy its output both to the container's log and to files for the sidecar (the *spool*).
+
+This process, the *relay*, is the main process of the task's container.
 
 The program starts as it would without the relay: as the leader of a session, with the same variables. It prints to a
 pipe, because a file would be truncated by `echo text > /dev/stderr`. The relay exits with the program's status.

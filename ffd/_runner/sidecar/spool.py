@@ -1,4 +1,6 @@
-"""The spool: the newest part of a log, in a directory of limited size.
+"""Buffer the newest part of a pod's log in a directory of limited size, the *spool*.
+
+The relay writes it in the task's container, and the shipper reads it in the sidecar. It consists of *segment* files.
 
 Each segment is named after the offset of its first byte. With a limit of 800 bytes, after 1,030 bytes of output:
 

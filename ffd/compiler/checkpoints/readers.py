@@ -1,4 +1,7 @@
-"""Compile `checkpoint.each`, and find the tasks that run for each checkpoint while their producer runs."""
+"""Compile `checkpoint.each`, and find the tasks that run for each checkpoint while training continues.
+
+The *producer* is the task with `checkpoint.each`. A *reader* has `foreach: tasks.PRODUCER.checkpoints`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Apply this package's checks to the program and the `env` of one task or gang role."""
+"""Run the checks for common mistakes, such as a cut-off command, on the program and `env` of one task or gang role."""
 
 from __future__ import annotations
 

@@ -39,7 +39,10 @@ class Files(Protocol):
 
 
 def used_documents(files: Files) -> dict[str, bytes]:
-    """Return the documents that a task includes, directly or indirectly, and the link markers on their paths."""
+    """Return the documents that a task includes, directly or indirectly, and the link markers on their paths.
+
+    A marker is an empty entry such as `steps/..`, which says that `steps` is a symbolic link (see `subworkflow_files`).
+    """
     documents = files.documents
     if not documents:
         return {}

@@ -1,4 +1,4 @@
-"""Count all copies of all sub-workflows before any of them is compiled.
+"""Count all copies of all sub-workflows before any is compiled, so that an oversized workflow is refused quickly.
 
 Seven files that each use the next one ten times make ten million copies. This pass follows the `use` tasks with the
 same `SubworkflowReader` as the compiler, so it sees the same copies, but it reads nothing except `params` and those

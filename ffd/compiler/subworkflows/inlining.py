@@ -13,6 +13,10 @@ If train.yaml has the tasks `load` and `fit`, the result runs in this order:
 
 Here `report` must run even if the sub-workflow fails. It gets a direct `done` dependency on each of `train`,
 `train__load` and `train__fit`. Otherwise `fail_fast` would prevent it from starting after one of those tasks fails.
+
+`inline_subworkflows` is the entry point. A `Child` is one *copy* of a sub-workflow. A *result* is a value that the
+parent reads from it. It is *declared* in the sub-workflow's top-level `outputs`, or else *searched* among its tasks'
+outputs.
 """
 
 from __future__ import annotations

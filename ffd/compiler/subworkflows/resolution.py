@@ -5,9 +5,10 @@
 The value of `lr` is known at submit time, so it becomes the parameter `train__lr` of the parent workflow. The value of
 `data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A task with
 `foreach` or `matrix` gets one copy of the sub-workflow for each combination of values. If its list is only known
-at run time, it gets a template instead (see `subworkflow_templates.py`).
+at run time, it gets a template instead (see `templates`).
 
-`subworkflow_inlining.py` then adds the tasks to the parent's graph.
+The compiler calls `SubworkflowReader.read_all`, and later `check_deferred_params` for the *deferred* arguments, which
+are those like `data`. `inlining` then adds the tasks to the parent's graph.
 """
 
 from __future__ import annotations

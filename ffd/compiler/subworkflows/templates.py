@@ -1,4 +1,4 @@
-"""Compile a sub-workflow whose list is only known at run time as a *template*, which stands for all of its copies.
+"""Compile a sub-workflow whose `foreach` list is only known at run time as a *template*, which stands for all copies.
 
     trial: {use: ./trial.yaml, foreach: tasks.plan.outputs.ks, with: ...}
 
@@ -21,7 +21,7 @@ from ffd.core.expr import references, renamed
 from ffd.core.spec import CopyTemplate, Param, Task, Template
 from ffd.core.spec_rules.rewriting import map_data
 
-TEMPLATE_INDEX: Final = "n"
+TEMPLATE_INDEX: Final = "n"  # in place of a copy's number, as in `trial_n__x`
 _ITEM_VARIABLES: Final = ("item", "matrix.")
 
 

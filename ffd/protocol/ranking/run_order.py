@@ -10,6 +10,10 @@
 
 The highest value comes first if the newest run that ranks by the output maximizes it.
 `views.listed_metrics` explains the keys. A function with the argument `say` passes its notes for the user to that.
+
+A run's *objective* is the output that its labels say to minimize or maximize. An *unranked* metric is the last report
+of a job or trial that has not succeeded. A *column* is a `TASK.OUTPUT`. To sort, call `fetch_candidates`,
+`find_column`, `is_highest_best` and `sort_runs`, in this order.
 """
 
 from __future__ import annotations

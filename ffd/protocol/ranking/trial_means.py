@@ -6,7 +6,7 @@
     3e-4  1     350
     3e-4  2     nan
 
-A setting is a combination of the variables that are not repetitions.
+A *repetition* is a variable such as `seed`. A *setting* is a combination of values of the other variables.
 """
 
 from __future__ import annotations
