@@ -1,5 +1,8 @@
 """Build workflows from Python functions.
 
+To *build* a workflow is to run its function once, which records the tasks in a *document*, the workflow file as JSON.
+Parameters and outputs have no values yet, so the function gets *placeholders*, which become `${{ }}` expressions.
+
 Start with `builder` (`@ffd.task`), `placeholders` and `workflows` (`@ffd.workflow`). The command line runs `main`.
 
     placeholders in user code   `operator_hooks`, `operand`, `partial_text`, `assumptions`

@@ -11,6 +11,7 @@
 The workflow function runs once, on the submitter's machine, with placeholders for its parameters. The document is sent
 as JSON in which each task is on the line of the Python statement that added it, so the daemon's errors have that line.
 
+`step` adds a task to the `Draft`, the workflow being built. A *typed* task converts values by their annotations.
 Every task of such a workflow imports this module, so the modules that only build a document are imported on first use.
 """
 

@@ -1,5 +1,8 @@
 """Convert the arguments and results of a typed `@ffd.task` to and from JSON, according to their annotations.
 
+A *typed* task receives and returns Python objects, such as dataclasses, instead of plain JSON. A *hint* is an
+annotation.
+
     annotation                  Python value                        JSON
     tuple[Split, Path]          (Split.TEST, Path("a"))             ["test", "a"]
     dict[int, Config | None]    {1: Config(lr=0.1), 2: None}        {"1": {"lr": 0.1}, "2": null}

@@ -1,4 +1,6 @@
-"""Carry the names of files between typed tasks. A stored artifact has only content, so its name is a separate output.
+"""Keep a file's name when it passes between typed tasks of a Python workflow (see `typed_calls`).
+
+A stored artifact has only content, so its name is a separate output:
 
     make returns File("out/t.csv.gz")     the artifact `result`, and the output `result_filename` = "t.csv.gz"
     use.step(table=make.step())           inputs: {ffd-inputs/table: "${{ tasks.make.artifacts.result.uri }}"}

@@ -1,5 +1,8 @@
 """Find the edits of Python files that can change a workflow's graph, without running the files.
 
+`imported_text` uses this to warn if the files that are sent differ from those that built the graph. `memory_changes`
+uses `task_globals`.
+
     LR = 0.1                      counts, because `main` names it
     @ffd.task(retry=2)            counts, because `main` names `train`
     def train(lr: float):

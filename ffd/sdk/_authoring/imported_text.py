@@ -2,6 +2,8 @@
 
 A workflow's graph comes from the functions in memory, and its tasks import the files of the code snapshot. The two
 differ if a notebook submits after an edit, or if --code names another copy of the project. See also `memory_changes`.
+
+`@ffd.task` and `@ffd.workflow` call `remember_modules`. A submission calls `text_mismatch`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Find what the submitting process has changed in memory. No task sees that, because each imports the files again.
+"""Refuse to submit a Python workflow if its tasks read a variable that this process has changed in memory.
+
+No task would see the change, because each imports the files again:
 
 The file has                In memory
 LR = 0.1                    flow.LR = 0.5

@@ -1,7 +1,9 @@
-"""Apply Python's operators and built-in functions to values that may be or contain strings with placeholders.
+"""Keep Python's operators in a workflow function from silently misreading a value that is not known yet.
 
-`operator_hooks` routes the user's code through `Operand`. Each result is the one that Python gives for the text
-`${{ }}`. If the value could give another, the workflow checks it (`assumptions`), or else there is a warning.
+While a workflow is built, a parameter or output is a *placeholder*, which an f-string shows as the text `${{ ... }}`.
+`operator_hooks` routes the user's operators and built-in functions through `Operand`. Each result is the one that
+Python gives for that text. If the real value could give another, the workflow checks it at run time (`assumptions`), or
+else there is a warning.
 """
 
 from __future__ import annotations

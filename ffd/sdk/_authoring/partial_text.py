@@ -1,4 +1,6 @@
-"""Work with a string of which only a part is known, because it contains placeholders.
+"""Compare and slice a workflow function's strings of which only a part is known, because they contain placeholders.
+
+A *placeholder* stands for a parameter or output, which has no value until the run. Here, `name` is one:
 
     path = f"runs/{name}.pt"      the text is `runs/${{ params.name }}.pt`
 

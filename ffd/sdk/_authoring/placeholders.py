@@ -1,4 +1,11 @@
-"""The placeholders that stand for run-time values while a Python workflow is built. See `authoring`."""
+"""The placeholders that stand for run-time values while a Python workflow is built.
+
+The workflow function runs once, at submission, when parameters and outputs have no values. It gets a `Value` for each,
+whose operators build an expression: `lr * 2` becomes `(params.lr * 2)`. A `Step` stands for a task, and gives its
+outputs. A value's *kind* is its type at run time, as far as that is known.
+
+`cel` converts a value to the text of an expression, and `plain` to JSON data with `${{ }}` in place of placeholders.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Read the results of a task function's step as its return annotation suggests.
+"""Let a workflow function unpack and index a task's results as the task's return annotation suggests.
+
+`f.step()` returns a `FunctionStep`, which turns each access into an expression:
 
 The function returns        In the workflow         The expression
 tuple[Pickled[A], int]      a, n = f.step()         tasks.f.artifacts.result_0.uri, tasks.f.outputs.result_1

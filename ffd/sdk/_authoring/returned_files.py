@@ -6,6 +6,8 @@ the same directory. Each process then only adds a line to the list `PATH.returne
     rank 0 returns ckpt, in its private directory     its wrapper copies it when the replica's processes have ended
     rank 1 returns ckpt, in its private directory     likewise; `_runner.artifacts.store` then merges it into rank 0's
     rank 2 returns /data/ckpt, which all can read     its wrapper sends the path, and rank 0's copies it at the end
+
+The program calls `hand_over`. Rank 0's wrapper calls `collect_returned`, and the others call `send_returned`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Apply `conversion` and `file_names` to the calls of a task function, and decide which calls need them."""
+"""Give the arguments and results of an `@ffd.task` their annotated types, although they travel as JSON.
+
+A task that does so is *typed*. Unless its option `typed` decides, it is typed only if a value needs that (`is_needed`).
+While the workflow is built, `builder` calls `prepare_argument` and `stored_results`. The running task calls `run`.
+`conversion` converts the values, and `file_names` passes on the names of files.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transfer many blobs at once, directly to and from the bucket where possible.
+"""Transfer many blobs at once, directly to and from the blob store's bucket where possible.
 
     hash 16 chunks ──► ask the daemon which are missing ──► read each of those again, and PUT it to its signed URL
     └──────── while the previous batch is sent ─────────┘

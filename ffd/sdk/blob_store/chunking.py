@@ -1,4 +1,6 @@
-"""Where the bytes of a chunk are on disk. Files are concatenated and cut into chunks (see `manifest`):
+"""Map the *chunks* of a stored file or directory, which are its blobs, to byte ranges of files on disk.
+
+Files are concatenated and cut into chunks (see `manifest`):
 
 files     | a: 5 bytes | b: 6 bytes     |
 chunks    | a[0:4] | a[4:5] b[0:3] | b[3:6] |

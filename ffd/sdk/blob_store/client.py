@@ -1,6 +1,6 @@
 """A blocking client for the daemon's blob routes, with retries and leader redirects.
 
-It transfers single blobs. `batches` builds on it to transfer many, and `blobs` to transfer files and directories.
+It transfers single blobs. `batches` builds on it for many blobs, and `transfer` for files and directories.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@
     client    SIZE bytes
     daemon    the response to the PUT request; the connection then carries HTTP again
 
-A proxy may answer anything but 101, as does a daemon that refuses the blob. The client then
-sends an ordinary request, which gets the ordinary response.
+A proxy may answer anything but 101, as does a daemon that refuses the blob. The client then sends an ordinary request,
+which gets the ordinary response.
 """
 
 from __future__ import annotations

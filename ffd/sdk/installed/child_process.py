@@ -1,4 +1,7 @@
-"""Start the programs in `ffd.cli.for_python`, which describes their messages."""
+"""Start the child processes with which `ffd.execute` runs a workflow and the client reads runs without a daemon.
+
+Their programs are in `ffd.cli.for_python`, which describes their messages.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,8 @@ cannot express that, so it gets a `sitecustomize` module that appends the direct
 That module also redirects editable installs and inherited entries of PYTHONPATH. If one of them provides
 `/home/me/project/lib/net/__init__.py`, and the snapshot has `lib/net/__init__.py`, the task gets the snapshot's. Files
 that the snapshot lacks, such as compiled extensions, still come from the original package.
+
+The task wrapper calls `snapshot_entries` after it has unpacked the snapshot.
 """
 
 from __future__ import annotations

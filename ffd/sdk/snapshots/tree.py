@@ -1,4 +1,4 @@
-"""Choose the files of a code snapshot from a working tree.
+"""Choose the files of a code snapshot, the copy of a project that is sent with a submission. Start with `Tree`.
 
 For each file or directory, the first rule that applies decides:
 

@@ -1,4 +1,6 @@
-"""The SDK session inside a task, which handles write ordering, daemon outages, progress reports and heartbeats.
+"""Carry out the task API's calls, such as `ffd.set_output`, in a task that has a daemon (`Live`).
+
+This session orders the writes, outlasts daemon outages, and sends progress reports and heartbeats.
 
 Writes (`set_output` and `save_checkpoint`) are idempotent and are sent one at a time, in call order. Retries are
 therefore safe, and an older value cannot overwrite a newer one.

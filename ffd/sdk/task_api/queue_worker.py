@@ -1,5 +1,8 @@
 """The worker's side of `ffd.work_queue` and `ffd.aio.work_queue`.
 
+The items of a fan-out share a list of values, and each item is a *worker*. It calls `Worker.advance` and then the
+user's function, until no value is left. A value's *label* is the text that users see for it.
+
 The daemon hands out positions. Each worker sorts the values by their JSON text, so a position means the same to all,
 and a digest shows that they have the same values. One request reports a value as done and takes the next.
 
