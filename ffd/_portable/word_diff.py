@@ -93,5 +93,5 @@ def _changed_count(changes: list[Change]) -> int:
 
 def common_start(a: Sequence[str], b: Sequence[str]) -> int:
     """Count the equal elements at the start of two sequences."""
-    unequal = (index for index, (old, new) in enumerate(zip(a, b, strict=False)) if old != new)
+    unequal = (index for index, (old, new) in enumerate(zip(a, b)) if old != new)
     return next(unequal, min(len(a), len(b)))

@@ -131,7 +131,7 @@ def with_stored_inputs(source: str, stored: str | bytes) -> tuple[str, list[str]
             for key in new.keys() & old.keys():
                 match(new[key], old[key])
         elif isinstance(new, list) and isinstance(old, list):
-            for pair in zip(new, old, strict=False):
+            for pair in zip(new, old):
                 match(*pair)
         elif isinstance(new, str) and new.startswith(LOCAL_SCHEME) and str(old).startswith("ffd://"):
             path = new.removeprefix(LOCAL_SCHEME)

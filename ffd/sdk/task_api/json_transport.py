@@ -134,7 +134,7 @@ class JsonTransport:
         return error
 
     def _disconnect(self) -> None:
-        http, self._http, self._is_daemon_old = self._http, None, False
+        http, self._http = self._http, None
         if http is not None:
             http.cut()
 
