@@ -16,16 +16,19 @@ A layer imports only from the layers below it, and modules in one row do not imp
     running_term                                       everything that runs while this daemon is the leader
     loaded_term                                        the loaded state and its queries, also used without a daemon
     runtime_calls                                      API requests that go straight to the runtime
-    export, series, blob_collector                     event export, metric series and garbage collection of blobs
-    checks                                             the checks of users' files
-    upload_reservations                                admitting only the uploads that fit
+    checks, export, series, blob_collector,            checks of users' files, event export, metric series, garbage
+      upload_reservations                                collection of blobs, and admitting only the uploads that fit
     queries, cache_eviction                            the read path; evicting cached results to free blobs
     execution, project_blobs                           launching and watching tasks; each project's blobs
     blob_space, log_directory                          noticing a full blob store and a failing log directory
     write_path                                         the inbox, the controller, commits and recovery
     dependencies, lease_guard, telemetry, token_keys   injected plugins, the lease's deadline, metrics, signing keys
-    clock, failpoints, error_boundary, tls_ca          time, failure injection, unexpected exceptions, the tasks' CA
-    slow_imports                                       the packages that a short command does not load
+    clock, failpoints, error_boundary,                 time, failure injection, unexpected exceptions, the packages
+      slow_imports, tls_ca                               that a short command does not load, and the tasks' CA
+
+A *term* is one period in which a daemon is the leader, and a variable named `term` holds the components of that period.
+A *run* is a submitted workflow, so the code also calls it a workflow. A *record* is a stored key and value without
+events, such as a secret. A *listing* is the store's short summary of a workflow.
 
 Start with `bootstrap`, `app`, `leader_term` and `running_term`, and then read `write_path` and `execution`.
 

@@ -7,6 +7,8 @@
     ├─ retention       deletes or archives expired workflows
     ├─ log shipper     moves logs to the cold store, if there is one
     ├─ audit           deletes expired audit entries
+    ├─ claims          deletes the files of deleted runs from Kubernetes volume claims, if enabled
+    ├─ run count       counts the stored runs for the warning about disk space
     ├─ schedules       starts the workflows of due schedules
     └─ lag             samples event loop lag
 
@@ -56,7 +58,7 @@ class Api(Protocol):
     async def aclose(self) -> None: ...
 
 
-MakeApi = Callable[[Engine, Callable[[], None]], Api]
+MakeApi = Callable[[Engine, Callable[[], None]], Api]  # takes the engine, and a function that stops the daemon
 
 
 class Daemon:

@@ -15,6 +15,8 @@ apply:
 
 * Every commit during the marking is marked too. A reference that moves, as in a cache hit, is therefore not missed.
 * A blob that anyone asks for during the collection is kept. A new reference always starts with such a request.
+
+A *mark* is the start of a digest that is in use, and a *manifest* is a blob that lists the chunks of a larger one.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 * `run` and `serving` run a daemon that has its own process. `ffd daemon run` uses the latter.
 * `running` embeds a daemon in another program, such as a test or `ffd cancel` when no daemon is running.
 * `reading` serves the stored state without a daemon, for commands such as `ffd ls`.
+* `check` and `copy` work on stores, for `ffd fsck` and `ffd store copy`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ If an error ends a term, the daemon reloads the stored state and starts a new te
 or the runtime is unavailable, but exits if a bug ends several terms in a row right after they start.
 
 With a store that supports a fast takeover, the leader renews its lease more often and starts effects only shortly after
-a renewal (docs/decisions/0022-fast-takeover.md).
+a renewal (docs/decisions/0022-fast-takeover.md). *Effects* are actions such as launching a task, and the time in which
+they may start is the *effect window*.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ access to another project's data. The project `research/llm` uses these keys in 
 
 Looking a blob up or storing it counts as a use, and protects it from `blob_collector` for a day. So does signing a URL
 for its upload, which is valid for much less than a day.
+
+A *manifest* lists the chunks of a large file or directory. A *direct* upload goes to the bucket through a signed URL.
+Its *grant* (`write_path.blob_grants`) counts against the project's quota, `blobs.project_bytes`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
     controller (two tasks) -> executor (launcher, timers, watcher) -> controller
 
-`leader_term` builds them from the recovered state and runs them.
+`leader_term` builds a `RunningTerm` from the recovered state, calls `load_records`, runs its `jobs`, and finally calls
+`close`. After each durable commit, `_dispatch` starts the effects and informs the other components.
 """
 
 from __future__ import annotations

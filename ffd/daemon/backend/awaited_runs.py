@@ -1,6 +1,8 @@
-"""Look up the runs that a workflow waits for (`after`), and cancel the workflows whose run is gone.
+"""Look up the runs that a workflow waits for (`after`), and cancel the workflows whose awaited run is gone.
 
-`core.handlers.waits.awaited_runs` has the rules of the wait.
+The core cannot read the store, so `AwaitedRuns` adds each awaited run's state and directory to a submission, a retry or
+a change of `after`. `command_sender` calls it. The retention job calls `keep_needed_files` before it deletes runs, and
+`cancel_stranded` for the runs that are left waiting. `core.handlers.waits.awaited_runs` has the rules of the wait.
 """
 
 from __future__ import annotations

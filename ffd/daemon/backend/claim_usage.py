@@ -1,4 +1,7 @@
-"""Report what runs have on Kubernetes volume claims. The daemon cannot measure them, but knows the kept checkpoints."""
+"""Add a run's files on Kubernetes volume claims to the disk usage that `disk_usage` reports.
+
+The daemon cannot measure a claim. It knows only the sizes of the *kept* checkpoints, which tasks have reported.
+"""
 
 from __future__ import annotations
 

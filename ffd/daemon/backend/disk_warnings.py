@@ -13,7 +13,7 @@ from ffd.host.free_space import FreeSpace, read_free_space
 from ffd.plugins.ports import ListQuery
 
 MANY_RUNS_COUNT = 100_000
-FIRST_MS = 10_000
+FIRST_MS = 10_000  # from the daemon's start to the first count of the runs
 EVERY_MS = 3_600_000
 PAGE_COUNT = 1_000
 PAUSE_MS = 20  # between pages

@@ -3,7 +3,9 @@
 This module only looks up the requested workflow or task, and leaves the logic to `ffd.core`. A standby daemon rejects
 calls with an error that contains the leader's address. Authorization happens earlier, in `api.access`.
 
-`deferred.NAME` is a module that is slow to load, and is imported on first use.
+`term` has the leader's state and components. `term.reads.read` calls a function with a state that contains the given
+workflow, which it loads if it has finished. `term.reads.cluster` calls one with the current state. A *page* is a struct
+in an API response. `deferred.NAME` is a module that is slow to load, and is imported on first use.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 An *obstacle* is a reason why a launched attempt cannot start yet. *Activity* is the time of an attempt's last log line
 and progress report. It comes from the leader's memory and from the log store, so reporting it costs no commit.
+
+For `ffd why`, the engine calls `explain_in_steps`, `with_cache_misses` and `complete`, in this order. For `ffd
+describe`, it calls `with_activities` and `with_history`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Check, measure and delete the files of some items of a finished run (`ffd rm --files`).
 
 The core checks what the run's own tasks need. This module checks what cached results and other runs need.
+
+`command_sender` calls `check`, commits the removal, and then calls `delete`. `measure` says what would be deleted.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 SLICES_WAIT_S = 1.0  # A scrape waits no longer than this for a worker thread that modifies the state.
-GPU_SECOND = GPU_MILLIS * 1_000
+GPU_SECOND = GPU_MILLIS * 1_000  # GPU time is counted in thousandths of a GPU times milliseconds.
 HOUR_S = 3_600
 
 

@@ -1,4 +1,8 @@
-"""Answer `ffd ls`: list the workflows in the store or the archive that match a query."""
+"""Answer `ffd ls`: list the workflows in the store or the archive that match a query.
+
+A *listing* is the store's short summary of a workflow, and a *page* is its status in the response. `list_pages`
+searches all workflows, and `list_unfinished` only those in memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Add the measured use of running attempts to API responses. The core adds that of attempts that have ended."""
+"""Add the measured *use* of running attempts, such as GPU utilization and memory, to the pages of tasks and items.
+
+These measurements exist only in the leader's memory. `ffd.views` adds the stored use of attempts that have ended.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Report what `ffd rm` leaves behind. The retention job does the deleting, as it does for any expired workflow."""
+"""Report what `ffd rm` leaves behind. The retention job does the deleting, as it does for any expired workflow.
+
+`RemovalReport.plan` runs first, so that the user can confirm. Once the core has marked the run as removed, `finish`
+wakes the job. A *user* of a run's directory is another run that refers to files in it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Send a restart to the core, and add what only the daemon knows: files, finished workflows and storage locations."""
+"""Send the command of `ffd restart` to the core, and complete its answer with what only the daemon knows.
+
+`restart` adds where a paused task's checkpoints are, or a hint to retry if the run has already ended.
+`with_old_checkpoints` adds such locations to the preview of `ffd retry`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """Answer the task wrapper of a service whose program has failed (`ffd._runner.service_role`).
 
+A *service* is a gang role that serves the other replicas. Its wrapper reports these *phases* through the same call as
+those in `staging`. The report's fields are its *parts*.
+
     Phase                 The replica says                            The daemon answers
     "service-restarted"   its program has ended, and starts again     once it has stored that, with the log's error
     "service-silent"      it has reached `ready.lost_after`           whether to end the program, and with its stacks

@@ -1,4 +1,7 @@
-"""Read the stored state and the settings that a client needs to simulate the cluster."""
+"""Read a snapshot of the cluster for `ffd simulate`: the stored state, the scheduler's reservations and the settings.
+
+This is unrelated to code snapshots.
+"""
 
 from __future__ import annotations
 

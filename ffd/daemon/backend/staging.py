@@ -1,10 +1,13 @@
 """Answer the task wrapper (`ffd._runner.wrapper`), which reports each replica's phase and waits for its gang.
 
+A *phase* names what a replica is doing around its program, or what it asks for. Its *parts* are string fields.
+
     Phase         The daemon                                   The replica may proceed when
     "ready"       records durably that the replica is set up   all replicas are set up, so the attempt is running
     "listed"      remembers the replica's `parts`              rank 0: all have got this far; it gets their parts
     "uploaded"    likewise                                     other ranks: rank 0 has exited, or is in the next
     "finished"    likewise                                     phase, whose parts they get
+    "saved"       records that a checkpoint was found          always
     "unsaved"     records that a restart loses progress        always
     "leading"     remembers the replica's `parts`              always
     "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
@@ -19,9 +22,9 @@ have the program's exit code, and answers whether all programs of the gang have 
 follows. "stored-on-failure" records artifacts. `uploads` has the phases about space in the blob store, and
 `service_phases` those about a service's failures.
 
-The three phases with `parts` store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). With gang roles,
-only the lead role's replicas have artifacts, so they stand for the gang in all phases about artifacts, and the first of
-them for rank 0.
+The phases "listed", "uploaded" and "finished" store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). With
+gang roles, only the lead role's replicas have artifacts, so they stand for the gang in all phases about artifacts, and
+the first of them for rank 0.
 
 The call is a long poll, which a replica repeats until it may proceed. Whatever a failover erases from memory is
 therefore sent again.

@@ -1,4 +1,9 @@
-"""The engine's methods for the calls that running tasks make, such as setting outputs or waiting at a barrier."""
+"""The engine's methods for the calls that running tasks make, such as reporting progress or waiting at a barrier.
+
+A call from an attempt that has ended or was replaced is refused as *superseded*. Calls that wait are long polls, whose
+durations `spread_ms` randomizes so that tasks do not call in step. `State.current` returns the tuple (workflow, task,
+item, attempt).
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@
 
 The check looks for objects and compares the sizes of logs. It downloads only manifests. A running daemon may delete an
 object just after the database was read, so a problem counts only if a second pass finds it too.
+
+The *cold store* holds the logs that were moved off the daemon's disk. A *manifest* lists the chunks of a large blob.
+`check_references` is the entry point for a daemon's stores, and `verify` uses `Check` directly.
 """
 
 from __future__ import annotations
@@ -40,6 +43,7 @@ from ffd.protocol.schedule_shapes import SchedulePage
 REQUESTS_COUNT = 8
 EXAMPLES_COUNT = 5  # of each kind of problem
 CLOCK_SKEW_MS = 60_000
+# The key of the record with a moved log's size. The groups are the workflow, task, item, attempt and rank.
 SIZE_KEY = re.compile(rf"{SIZES}(\d+)/([^/]+)\.(\d+)\.(\d+)/(\d+)")
 URI = re.compile(r"ffd://(.+)/([0-9a-f]{64})")
 

@@ -1,14 +1,16 @@
 """Write a backup of a daemon's state, while the daemon keeps moving and deleting data.
 
-The daemon takes no part in this. Everything that the snapshot of the database refers to is found by one of two passes:
+`create` serves `ffd backup create`, and `layout` explains packs and pieces. The daemon takes no part in a backup.
+Everything that the snapshot of the database refers to is found by one of two passes:
 
     first pass      copies all files and blobs, however long that takes
     snapshot        of the database
     second pass     copies what is new since the first one
 
 What the daemon deletes after the snapshot, such as an expired workflow's logs, is kept from the first pass. What it
-moves goes in the direction in which a pass reads: from local files to the journal of cold logs, and on to segments.
-The second pass also lists each changed workflow again after copying it, and repeats the copy if it has changed again.
+moves goes in the direction in which a pass reads: from local log files to a journal in the blob store, and on to each
+workflow's log segments there, which are its *cold logs*. The second pass also lists each changed workflow again after
+copying it, and repeats the copy if it has changed again.
 
 A backup without blobs does not read the blob store, but repeats the previous backup's blobs in its index. They stay
 restorable and reusable, even after every backup that read them has been deleted.

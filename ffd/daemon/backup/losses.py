@@ -1,4 +1,10 @@
-"""Record in a restored database that it was restored, so that whichever daemon leads next skips the counters."""
+"""Record in a restored database that it was restored, for `ffd restore`.
+
+A restore loses the commits after the backup, so the next leader must skip the commit numbers and run IDs that those may
+have used. The high-water file, and the *marks* beside the runs, blobs and logs, show how far the old database got (see
+`write_path.restores`). `restore` calls `begin_restore`, replaces the database, and calls `finish_restore`. For a backup
+in an earlier storage format, it calls `finish_older_restore` instead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Read and write the objects of a backup location, which is a directory or a prefix in a bucket."""
+"""Read and write the objects of a backup location, which is a directory or a prefix in a bucket.
+
+A backup cuts files into *pieces*, and joins new pieces into larger objects called *packs* (see `layout`). `Repository`
+accesses the objects, `PackWriter` adds pieces, and `PieceReader` reads them back.
+"""
 
 from __future__ import annotations
 

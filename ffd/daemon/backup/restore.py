@@ -1,4 +1,4 @@
-"""Put a backup in place of a daemon's state.
+"""Put a backup in place of a daemon's state, for `ffd restore`.
 
 A restore destroys nothing but damaged blobs: what it replaces moves to a directory `before-restore-TIME`. It can be
 interrupted at any point, and then be repeated:

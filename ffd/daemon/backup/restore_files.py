@@ -1,4 +1,6 @@
-"""Restore the files in `runs`, one workflow directory at a time.
+"""Restore the directory `runs`, which has the runs' logs and files, one workflow directory at a time.
+
+`restore` calls `plan_runs` and then `restore_runs`. A *unit* is a child of `runs` with everything below it.
 
 | The directory of a workflow in the backup     | What happens                                   |
 |-----------------------------------------------|------------------------------------------------|

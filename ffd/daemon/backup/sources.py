@@ -1,5 +1,8 @@
 """List and read what a backup copies: directories on disk and the blob store.
 
+A path is bytes, and starts with `runs/` or `blobs/` as in a backup's index. A *unit* is a group of files that are
+copied together: one child of `runs`, or the logs of one workflow in the blob store.
+
 Files are read with blocking calls, which is several times faster than a thread per call. Only uploads wait for them.
 """
 

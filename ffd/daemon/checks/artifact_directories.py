@@ -1,6 +1,10 @@
 """Decide at launch whether a task's wrapper may move an earlier run's files out of a directory artifact.
 
-The wrapper knows which files the task created, and in which work (`shell_wrapper/earlier_files.sh`). It moves them if
+Without this, a run that writes 4 shards would leave 6 stale ones from a run that wrote 10. `RunChecks.before_launch`
+calls `ArtifactDirectories.add_to`, which puts the decision in the launch. An item's *work* is a digest of its command
+and inputs, and a *mention* is a path inside the directory that the command names.
+
+The wrapper knows which files the task created, and with which work (`shell_wrapper/earlier_files.sh`). It moves them if
 the work or its files differ (`used_versions`), unless someone may still need them where they are:
 
 * Another unfinished run has started and writes there, or is to run after an earlier run of this workflow.
@@ -41,8 +45,8 @@ from ffd.daemon.checks.submitted_sources import SubmittedSources
 from ffd.daemon.checks.used_versions import UsedVersions
 
 ITEMS_COUNT = 1_000  # The work of a larger fan-out is not identified, so its files stay.
-MENTIONS_COUNT = 200  # nor do those of a directory in which the commands name more paths
-CONTEXT_CHARS = 200  # are searched for the word before such a path
+MENTIONS_COUNT = 200  # If the commands name more paths in a directory, its files stay too.
+CONTEXT_CHARS = 200  # searched for the word before such a path
 
 
 class _Written(NamedTuple):

@@ -1,6 +1,12 @@
 """Find out, before a cache hit, what has changed since the result was made: its inputs, its packages and its outputs.
 
 `core.cache.hit_checks` decides what follows from the changes.
+
+A cached result stores the versions of the files that its task read, and *notes* on the files that it wrote and the
+packages that it imported. `CachedResults.changes` compares all three with the disk.
+
+An output is *used up* if a later task of its own run deleted or updated it (`intermediate_files`). That is *excused* if
+the tasks that need it are expected to be cache hits too. If one of them runs after all, `after_exit` adds a doubt.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Find the scripts that differ from what a run's results were made with, for a retry.
+"""Find the scripts that were edited since a run's tasks made their results, so that a retry does not keep stale
+results.
 
-The record of the run's files decides. For a file that it lacks, as in runs of 0.7.0, the modification time does.
-`unnamed_edits` adds the files that no command leads to. `core.workflow.retries.kept_results` uses the answer.
+The record of the run's files (`submitted_files`) decides. For a file that it lacks, as in runs of 0.7.0, the
+modification time does. `unnamed_edits` adds the files that no command leads to. `core.workflow.retries.kept_results`
+uses the answer.
 
 An edit that is found here makes an unfinished work queue start over. That discards work, so the file's time must show
 the edit too. For any other edit, the queue continues, and its next launch raises a doubt (`submitted_files`).

@@ -1,4 +1,8 @@
-"""Record the data that a command names when its attempt ends (see `host.file_changes.named_paths`).
+"""Record the versions of the data that a command names, so that a later cache hit or retry can notice an edit.
+
+For example, `python fit.py data.csv` names data.csv. `RunChecks.after_exit` calls `NamedData.record` with a batch of
+exits. A *search* (`host.file_changes.named_paths`) finds the named paths on the disk or in a code snapshot. A *note* is
+an extra entry among a result's versions, which describes its written files or its imported packages.
 
 A cached task's versions go to the core with its exit, to be stored with its result. Those of a work queue go to the
 record of the run's files. Any other task is searched only for what it adds to a cached task's directories.

@@ -1,4 +1,6 @@
-"""Tell whether a task runs only Python, whose writes the hook sees. Any other program may write settings unobserved.
+"""Tell whether a task runs only Python, so that ffd's hook (`host.submitted`) sees every source file that it writes.
+
+If any other program runs, a changed settings file may be its output rather than the user's edit.
 
 cd src; mkdir -p out; python prep.py && bash train.sh      yes, if train.sh also runs only Python
 ./tune; python train.py                                    no

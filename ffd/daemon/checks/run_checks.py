@@ -1,4 +1,8 @@
-"""Call the checks of users' files at each moment of a run."""
+"""Call the checks of users' files at each moment of a run. The package's docstring lists the checks of each moment.
+
+`backend.command_sender` calls `at_submission` and `at_retry`. In `execution`, the launcher calls `before_launch`, and
+the artifact checker calls `before_hit`. `edited_files` holds back an exit for `after_exit` if `concerns` asks for that.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,13 @@
-"""Sort the edits that a launch meets, and make its command run the submitted text of the scripts that it names.
+"""Make a task run the submitted text of its shell scripts, although the user has edited them since the submission.
 
-A shell has no hook, so `bash jobs/train.sh` becomes `bash jobs/.ffd-12-5d1f03aa-train.sh`. The copy is beside the
-script, so that `dirname $0` still works. A command that sets PYTHONPATH would lose Python's hook, so each such
-assignment gets the hook's directory first. A launch that meets no edit keeps its command. Everything here blocks.
+Python gets the submitted text from a *hook* (`host.submitted`). A shell has no hook, so `bash jobs/train.sh` becomes
+`bash jobs/.ffd-12-5d1f03aa-train.sh`. The copy is beside the script, so that `dirname $0` still works. A command that
+sets PYTHONPATH would lose Python's hook, so each such assignment gets the hook's directory first. A launch that meets
+no edit keeps its command.
+
+`submitted_sources` creates an `EditedLaunch` for this. A *key* is a file's path in the store of submitted files. The
+verdict `OLDER` means that the task must get the stored text. *Foreign* code is code that Python does not run.
+Everything here blocks.
 """
 
 from __future__ import annotations
@@ -69,7 +74,7 @@ def is_shell_script(file: SubmittedFile) -> bool:
 
 
 class EditedLaunch:
-    """The result is `launch`.
+    """The rewriting of one launch, which happens in the constructor. The attribute `launch` is the result.
 
     Args:
         named: The files that the command leads to.

@@ -13,6 +13,8 @@ record's `file_history` keeps the versions that earlier launches got.
 
 A task starts with its launch, so the check happens there. Only an `sbatch` task waits in another queue afterwards. Its
 launch therefore carries the files, and the Slurm runtime checks them.
+
+`RunChecks` calls `SubmittedFiles.record` at a submission, retry or restart, and `check` before each launch.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Identify the code, settings and input files with which a task fills a directory artifact.
 
+`artifact_directories` gives these versions to the task's wrapper. If they differ from those of an earlier run, the
+wrapper moves that run's files out of the directory.
+
     python shard.py data.csv     has the versions of shard.py with its imports, of the settings that they name, and of
                                  data.csv
 

@@ -1,4 +1,12 @@
-"""Apply `written_files` and `intermediate_files` to the exits and the cache hits of runs."""
+"""Track the undeclared files that cached tasks write, so that a result is not reused after they were overwritten.
+
+At each exit, `named_data` calls `WriteChecks.record`. It returns a `Note` with the versions of the written files, which
+is stored with the cached result. It also records what the attempt did to the outputs of the run's other cached tasks,
+which this module therefore *watches*. Before a hit, `cached_results` calls `changes` with the stored notes.
+
+`written_files` and `intermediate_files` have the rules. `logged` has the paths that the read recorder saw a task write,
+each with whether the write built on the old content.
+"""
 
 from __future__ import annotations
 

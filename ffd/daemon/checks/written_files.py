@@ -1,5 +1,8 @@
 """Follow the undeclared files that a cached task writes, through all its runs. The I/O is blocking.
 
+`write_checks` calls the `note_*` methods at an exit, and `changes` before a cache hit. A `Note` is stored with one
+result. The task's *record* (`write_records`) is shared by all its runs.
+
 **Overwritten outputs.** A result's `Note` has the versions that it wrote, and the task's record has the latest ones:
 
     run 1, n=1000     writes rows.txt     note 1: v1     record: v1

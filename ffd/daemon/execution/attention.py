@@ -1,4 +1,7 @@
-"""Tell the core about the steps, NaNs and stalls that can make an item need attention (`core.workflow.attention`).
+"""Report the signs that a training needs a person's attention: NaN metrics, a stall, or failures without progress.
+
+`core.workflow.attention` has the rules. The engine calls `observe_step` and `observe_points` when a task reports
+progress, and `run` looks for stalls every minute.
 
 Each check compares what the daemon sees with what the core has stored, and reports only a difference. A report that a
 failover loses is therefore made again.

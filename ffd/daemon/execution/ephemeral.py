@@ -1,4 +1,6 @@
-"""In-memory state of running attempts: heartbeats, progress metrics and barriers.
+"""In-memory state of running attempts: heartbeats, progress metrics, barriers and the task wrapper's phases.
+
+`Ephemeral` has an `AttemptLiveness` for each attempt. The engine fills it from the calls of tasks.
 
 This state is not stored. It is lost when the daemon restarts, and tasks then re-send it. An attempt's entry is deleted
 when the attempt ends or its workflow leaves memory, so the size is bounded by the number of active attempts. Callers

@@ -9,6 +9,9 @@ For example, with a sample every minute:
 An attempt is idle for as long as all GPUs of all its running replicas are, including those of services. A gang role
 without GPUs counts neither as idle nor as busy. The idle time starts again when a replica exits, and there is none
 while the attempt starts, stores artifacts or stops. Nothing is stored, so a new leader starts from zero.
+
+`observe` receives each sample. A replica's *streak* is its samples since their last gap. `enforce` runs only with the
+setting `idle_gpus.stop_after_ms`, and the other methods also serve `ffd gpus --idle` and `ffd why`.
 """
 
 from __future__ import annotations

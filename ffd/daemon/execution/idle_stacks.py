@@ -1,6 +1,9 @@
-"""Record the Python stacks of an attempt in its log before it is stopped for being idle, and report their verdict.
+"""Before a hung attempt is stopped, write its Python stacks to its log, and tell the core which rank seems at fault.
 
-The recorder stands between the core's `Stop` effects and the launcher. It holds back the stop of an idle attempt for at
+That conclusion is the *verdict*, which `core.hangs` derives from the stacks. An attempt counts as hung, or *idle*, by
+`timeout.idle`, `timeout.step` or `idle_gpus.stop_after_ms`.
+
+`IdleStacks` stands between the core's `Stop` effects and the launcher. It holds back the stop of an idle attempt for at
 most `HOLD_MS`, whatever happens to the capture. After a restart, recovery repeats the stop at once.
 """
 

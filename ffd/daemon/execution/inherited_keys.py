@@ -1,4 +1,7 @@
-"""Recognize the keys that tasks have inherited, so that a notice can mask them.
+"""Recognize the keys, such as API tokens, among the variables that tasks inherit, so that a notice can mask them.
+
+A *notice* is a message to a user by mail or Slack. `submitter_env` calls `remember` at a launch, and `notices.masking`
+calls `find`.
 
 A notice can be written after a run's variables are deleted, or by a daemon with other variables. So the daemon keeps a
 checksum of each key, and searches a text by hashing its parts. A short key can be guessed from its checksum, so the

@@ -1,5 +1,8 @@
 """Add stored secrets and the submitter's keys to a launch request, just before the runtime receives it.
 
+The submitter's *keys* are variables, such as API tokens, that came with the submission and are stored encrypted with
+the run. A *personal* secret is one that a user has stored for their own runs.
+
 The submitter's personal secret takes precedence over the project's. A task gets it only once the run's row names it, so
 that its result is never cached for other users, and they can no longer change what the run does.
 

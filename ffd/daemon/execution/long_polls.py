@@ -1,4 +1,6 @@
-"""Hold the requests of tasks until their attempt changes in the way that they wait for.
+"""Hold the requests of tasks until their attempt changes in the way that they wait for, such as its gang being ready.
+
+A request calls `wait` with its condition. `recheck` is called after each commit, with the items that it changed.
 
 All requests that wait for the same thing share one condition, which is checked once for each commit that changes their
 item. A gang of 512 that gets ready one replica at a time therefore costs 512 checks, and wakes each request once.
@@ -19,7 +21,7 @@ from ffd.errors import FfdError, copy_of
 
 ItemKey = tuple[int, str, int]  # a workflow, a task and an item, as in `Rows.items`
 WAKES_COUNT = 32  # requests answered per iteration of the event loop, so that a large gang does not block it
-TICK_S, MIN_ROUNDED_WAIT_S = 0.2, 20.0
+TICK_S, MIN_ROUNDED_WAIT_S = 0.2, 20.0  # see `_deadline_s`
 
 
 class _Condition(NamedTuple):

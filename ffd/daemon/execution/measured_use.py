@@ -1,6 +1,7 @@
-"""What running replicas were measured to use: their latest samples and their totals, kept in the leader's memory.
+"""Keep the *measured use* of running replicas in the leader's memory: their GPU utilization, CPU use and memory.
 
-An attempt's summary is stored with the event that ends it, so samples cause no commit.
+`series.use` passes each sample to `MeasuredUse.record`. The latest samples serve the API's status pages. The summary of
+all samples is stored with the event that ends the attempt, so samples cause no commit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Choose the process from which each metric of an attempt is kept: the lowest one that reports it.
+"""Choose the process from which each metric of an attempt is kept: the one with the lowest rank that reports it.
 
 In a pipeline-parallel job, rank 0 may report `memory_gb`, and rank 3 both `memory_gb` and `loss`. The attempt then has
 the memory of rank 0 and the loss of rank 3.

@@ -1,7 +1,7 @@
-"""Decide how often each process of a task reports, so that the daemon's work follows the points that it keeps.
+"""Decide how often each process of a task sends `ffd.progress` reports, so that ignored metrics cost the daemon little.
 
-Each metric is kept from the lowest process that reports it, and the step from the lowest process of all. In a
-pipeline-parallel job:
+Each metric is kept from the process with the lowest rank that reports it, and the step from the lowest process of all.
+A process is *kept* if any of its values are. In a pipeline-parallel job:
 
     rank   reports           ignored      next report
     0      memory_gb         nothing      in 1 s

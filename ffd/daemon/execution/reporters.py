@@ -2,6 +2,8 @@
 
 Only messages that do not depend on the program count: keepalives, a sidecar's log batches and samples of measured use.
 If most tasks stop sending them, the daemon is probably cut off. If only one does, that task is.
+
+`activity` asks `hears_only_others` before it lets a silent task time out, and the daemon's status shows `problem`.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Deadlines are converted to monotonic time, so adjusting the system clock does no
 in docs/invariants.md). Timers exist only in memory, and a new leader sets them again. Their number is bounded by the
 number of active tasks (`limits.live_tasks_count`). The core ignores a timer that it no longer needs.
 
+The core's effects call `set` and `clear`. Two background tasks send the reports: `fire_idle` for `timeout.idle` and
+`timeout.step`, which must first look up the attempt's activity, and `fire_all` for the others.
+
 Cancelled timers are removed from the heap lazily. The heap is rebuilt when they clearly outnumber the active timers.
 """
 

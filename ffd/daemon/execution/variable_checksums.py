@@ -1,4 +1,4 @@
-"""Remember checksums of a run's variables after its end, so that a retry can name the variables that differ.
+"""Remember checksums of a run's environment variables after its end, so that a retry can name those that differ.
 
 A short value can be guessed from its checksum. The checksums therefore stay out of the database and of backups, in a
 file that only the daemon's user can read: `<state>/variable-checksums/<workflow>`.

@@ -1,4 +1,4 @@
-"""Keep the variables of each unfinished run in `<state>/variables/<workflow>`.
+"""Keep the submitter's environment variables for each unfinished run in `<state>/variables/<workflow>`.
 
 The daemon writes the file before the run is committed. Every later daemon uses it, so that all attempts agree, and
 deletes it when the run ends.

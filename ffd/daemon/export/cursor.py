@@ -1,4 +1,4 @@
-"""A sink's durable progress, and the deduplication keys of its messages."""
+"""The stored progress of one event sink, and the keys by which its server can recognize a repeated message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Read the stored event log in the public event format."""
+"""Read the stored event log in the public event format, for export to sinks.
+
+A *position* is a commit's number and an event's index in that commit. The index `LAST` stands for the commit's end.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
-"""Deliver events to one sink.
+"""Export the event log to one *sink*, such as Kafka or a webhook. `relay` runs a `Feed` for each sink.
 
 A feed connects, asks the server what it holds, sends the events after that, and waits for more. After an error it drops
 everything but its cursor, pauses, and starts again. The cursor moves only past events that the server acknowledged or
 refused for good, which makes delivery at least once and in order.
+
+A *paced* sink, such as that of notices, only collects the events in its *receipts*, which are saved with the cursor. It
+decides itself when to send a message.
 """
 
 from __future__ import annotations

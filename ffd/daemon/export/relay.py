@@ -1,4 +1,9 @@
-"""Run the feeds of all sinks during one leader term, store their cursors, and hold back retention."""
+"""Run the event export of one leader term: start a `feed` for each sink, and store their cursors.
+
+The term calls `load`, then `run`, `committed` after each commit, and `flush` when the daemon stops. `statuses` and
+`replay` serve `ffd export`. `retention_time_ms` delays the deletion of runs whose events a sink still needs. A run that
+is deleted anyway counts as a *gap* of that sink.
+"""
 
 from __future__ import annotations
 

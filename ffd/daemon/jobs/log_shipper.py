@@ -1,11 +1,15 @@
 """Ship task logs to the cold store, and delete the local and cold copies when they are no longer needed.
 
+The *cold store* is the blob store or ClickHouse, as `[cold_logs]` says. The local log directory is the *hot* tier. The
+cold store keeps a log as *segments*, which are ranges of its bytes.
+
 The leader works in rounds. Each round ships the new output of running attempts, and ships and deletes the local logs of
 attempts that have ended. The log files themselves are the durable queue: a new leader scans its log directory for what
 is left. A standby with its own log directory ships what it had not shipped as the leader, and deletes nothing.
 
 In the blob store, a round writes the new output of all slow logs as one journal object (`plugins.logs.journal`). Every
-half hour, a checkpoint ships each log's own segment instead, and empties the journal.
+half hour, a round called a *checkpoint* ships each log's own segment instead, and empties the journal. This is
+unrelated to tasks' checkpoints.
 
 Three kinds of records make the cleanup of cold logs survive crashes and outages:
 

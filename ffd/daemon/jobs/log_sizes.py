@@ -1,4 +1,4 @@
-"""The final size of each cold log, which lets a reader notice that the cold store has lost part of it.
+"""Record the final size of each log that `log_shipper` has moved to the cold store, so that a reader notices a loss.
 
 The sizes are records, because a marker in the cold store would be deleted together with the log. They stay for as long
 as the workflow is stored or archived. Before storage format 7, an empty log had no record.

@@ -1,4 +1,8 @@
-"""Set up cold logs and the archive from the settings. This module is imported only if one of them is in use."""
+"""Set up long-term storage from the settings. This module is imported only if `[cold_logs]` or `[archive]` is present.
+
+*Cold logs* are task logs that were moved to the blob store or ClickHouse. The *archive* keeps expired workflows in the
+blob store. `bootstrap` calls `open_logs` and `open_series`, and `app` calls `make_shipper`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Find the cold logs of a database that was restored from a backup without their ID (the record `logs/database`)."""
+"""Find the cold logs of a database that was restored from a backup without their ID (the record `logs/database`).
+
+Cold logs are stored under a random ID of their database. `log_shipper` calls this before it chooses a new one.
+"""
 
 from __future__ import annotations
 

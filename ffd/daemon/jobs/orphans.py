@@ -9,6 +9,9 @@ orphan may be the only copy of a lost workflow, so it stays for as long as the s
 
 Logs and directories are aged from their last write. Cold logs go at once if their records show that retention has
 deleted the workflow. Nothing is deleted that could belong to another database.
+
+`retention` calls `Orphans.remove_if_due` at the end of a *sweep*, which is one of its passes. *Cold logs* are those
+that `log_shipper` has moved off the daemon's disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The records that accompany a deletion. None of them may keep it from freeing space on a full disk."""
+"""Write the records that must exist before `retention` or `archiver` removes workflows from the store.
+
+Deleting workflows is how a full disk is freed. `unless_full` therefore gives up on a write that does not fit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Delete the keys that came with a submission once its run has been deleted or archived."""
+"""Delete the secrets that came with a submission, such as API keys, once its run has been deleted or archived."""
 
 from __future__ import annotations
 

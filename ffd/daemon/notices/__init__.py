@@ -4,6 +4,7 @@
                ▲
     `api.operations.notice_listeners`
 
-The `sink` is an ordinary sink of `export`. Its receipts hold the outboxes, so unsent news is saved with the cursor and
-survives a crash. Only a daemon with a sink of the kind `user-notices` imports this package.
+*News* is what has happened to one run or schedule, and an *outbox* holds a user's unsent news. The `sink` is an
+ordinary sink of `export`. Its *receipts*, which are a sink's own saved state, hold the outboxes, so unsent news is
+saved with the cursor and survives a crash. Only a daemon with a sink of the kind `user-notices` imports this package.
 """

@@ -1,4 +1,10 @@
-"""Turn events into news, and add it to the outboxes of the users who asked for it."""
+"""Turn events into news for mail and Slack notices, and add it to the outboxes of the users who asked for it.
+
+A *wish* says which kinds of news a user wants: "start", "problem" or "end". A run's *listeners* are the users with a
+wish for it. For each event, `Collector.collect` reads the run's facts, derives a `Happening`, and adds it as `News` to
+each listener's `Outbox`. A user's *batch* is the unfinished runs that they follow. An *omission* is a run that a
+schedule did not start.
+"""
 
 from __future__ import annotations
 

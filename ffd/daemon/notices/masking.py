@@ -1,4 +1,7 @@
-"""Keep keys out of notices. A log stays on the cluster and can be deleted, but a message cannot be recalled.
+"""Mask keys, such as API tokens and passwords, in the notices that are sent by mail or Slack.
+
+A log stays on the cluster and can be deleted, but a message cannot be recalled. `secret_filter` builds a run's
+`SecretFilter`, and `details` passes each line through its `mask`.
 
 | How the task got the key                                 | How the filter learns it                            |
 |----------------------------------------------------------|-----------------------------------------------------|

@@ -1,4 +1,7 @@
-"""Write a notice as plain text. A digest names ten runs, problems first, and describes the first three."""
+"""Write the subject and the body of a mail or Slack notice as plain text, from a user's unsent news.
+
+A message names up to ten runs, problems first, and describes the first three.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Hold one user's unsent news, and decide when it is sent.
+"""Hold one user's unsent news about runs, and decide when it is sent as a mail or Slack notice.
+
+`collector` calls `Outbox.add`. Once `is_due`, `sink` sends `next_digest`, and then calls `mark_sent` or `postpone`.
 
 A message carries all the news, and the gaps between messages grow. If a run fails each minute from 09:00:
 

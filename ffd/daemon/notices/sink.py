@@ -1,4 +1,8 @@
-"""The sink of the kind `user-notices`. It collects each user's news, and sends it when it is due."""
+"""The event sink of the kind `user-notices`, which tells users about their runs by mail or Slack.
+
+Its `export.feed` calls `send` with new events, which only adds news to the users' outboxes (`collector`). The feed then
+calls `send_next`, which writes one message that is due and passes it to the `Transport`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Index the archived workflows again that a restored database lacks.
+"""After a restore, rebuild the archive's index for the workflows that were archived after the backup.
 
 Each archive file holds its workflow's listing and the ID of its database, so the index can be rebuilt from the files.
 With `--accept-loss`, a new database takes its predecessor's files, or those of every database if that one is unknown.

@@ -1,4 +1,8 @@
-"""Read the attempts of items from the event log, which is the only place that has their nodes and times."""
+"""Read the attempts of items from the event log, which is the only place that has their nodes and times.
+
+`ffd describe` and the web pages list an item's attempts from these histories. A *cursor* holds the histories of some
+items with a position in the event log, so that a later request reads only the new events.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Store how the cluster's GPU time divides into the classes of `views.unallocated_gpus`, for `ffd usage`.
+"""Store how much of the cluster's GPU time was allocated, reserved or free, for `ffd usage`.
+
+`views.unallocated_gpus` defines these *classes*, and `gpu_sampler` passes its samples to `ClusterLedger.add`.
 
 The record `cluster-usage/DAY` holds an `Hour` for each hour of the day in which a leader took samples. `DAY` is the
 day's start in milliseconds. Each hour knows how far it is counted, and time before that is never added again. A

@@ -1,4 +1,8 @@
-"""Read the last metrics of a workflow's items from the event log, for lists of runs."""
+"""Read the last metrics of a workflow's items from the event log, for lists of runs.
+
+Each `AttemptEnded` event has the last values that the attempt reported. *Unranked* metrics are shown in a list, but do
+not affect its order. They are those of unsuccessful attempts, and values that are not finite.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Add up the samples of measured use for `ffd usage`, by the same accounts and hours as `core.quota.accounting`.
+"""Add up how much of their GPUs, CPUs and memory the replicas really used, for `ffd usage`.
+
+The sums are kept by hour and *account*, which is a project, a user and a GPU model, as in `core.quota.accounting`.
 
 Measurements are not decisions, so they have no events. The sums are kept in memory and added to records every few
 minutes, in one commit for the whole cluster. A crash loses the unsaved part, which then shows as unmeasured time.
@@ -187,6 +189,7 @@ def _rates(sample: UseSample, request: Resources, idle_below_percent: int) -> To
 def _with_measured(row: UsagePage, totals: Totals) -> UsagePage:
     if not any(totals):
         return row
+    # `totals[0]` is the measured GPU time.
     if totals[0] > row.gpu_hours:  # A late sample or a jump of the clock has put some time in the wrong hour.
         totals = [amount * row.gpu_hours / totals[0] for amount in totals]
     return replace(row, measured=MeasuredUsage(**dict(zip(MeasuredUsage.__struct_fields__, totals, strict=False))))

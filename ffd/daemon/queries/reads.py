@@ -3,6 +3,9 @@
 Clients must not see workflow changes that a crash could undo. A response built from memory is therefore held back until
 the changes that it shows are committed. While the storage is full, commits cannot finish, so active workflows are also
 read from the store. `views.workflows` builds the responses.
+
+A *view* is a function of a `State`. `Reads.read` calls a view with a state that contains the given workflow, and
+`Reads.cluster` calls it with the state in memory. The other methods add caches for frequent queries.
 """
 
 from __future__ import annotations

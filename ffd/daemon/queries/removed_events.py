@@ -2,6 +2,9 @@
 
 The record `retention/removed/PROJECT` holds the commit in which the project's last removed workflow ended. Archived
 workflows count too, because the streams of whole projects do not include them.
+
+A *gap* tells a subscriber that it has missed events. Retention calls `records_of_removal`, and a resuming stream calls
+`gap_token`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Decide whether unfinished workflows need a daemon or are stuck, and find the jobs that a reboot has interrupted."""
+"""Answer three questions about unfinished workflows, from the state alone.
+
+* `can_advance`: does any work continue without a person, so that it needs a daemon?
+* `lasting_obstacle`: why can a run never continue? A schedule asks this about its earlier run.
+* `started_in_place` and `is_interrupted`: which one-line jobs would overwrite their own files if they started again
+  after a reboot?
+"""
 
 from __future__ import annotations
 

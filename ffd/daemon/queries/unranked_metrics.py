@@ -1,4 +1,6 @@
-"""Summarize the metrics that a list shows but does not rank by, with the keys of `views.listed_metrics`.
+"""Summarize the metrics that a list of runs shows but does not sort by, under the keys of `views.listed_metrics`.
+
+These are the values of running and unsuccessful attempts, and values that are not finite:
 
 a job that timed out at loss 0.1                 main.loss.last = 0.1
 a sweep whose running trials have 0.3 and 0.7    main.loss.best = 0.3 or, without an objective, .min and .max

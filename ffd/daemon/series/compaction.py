@@ -1,4 +1,7 @@
-"""Downsample the batches of one file, so that the result still fits together with the files of other head nodes.
+"""Downsample a metrics file that has grown too large, so that it still fits together with the files of other head
+nodes.
+
+A file holds the numbered batches of points that one attempt sent. Here, a *run* is a sequence of batches without a gap.
 
 After a failover and back, a file lacks the batches that the other leader received:
 

@@ -8,6 +8,9 @@ A later attempt, or a restart of the workers within one, replaces each metric's 
 
 Metrics are replaced independently. Otherwise one that a program reports at step 0 whenever it starts, or one whose
 steps count epochs, would erase the history of all others.
+
+A *writer* is one reporting process, which numbers its batches. A repeated number is skipped, and a missing one becomes
+a *gap* in the curve. `AttemptCurves` assembles the batches of one attempt, and `join` combines attempts.
 """
 
 from __future__ import annotations
@@ -133,7 +136,7 @@ def downsample(curve: Curve, limit: int) -> Curve:
         return curve
     values = np.asarray(curve.values)
     is_finite = bool(np.isfinite(values).all())
-    buckets_count = max(1, limit // (4 if is_finite else 7))
+    buckets_count = max(1, limit // (4 if is_finite else 7))  # the points that a bucket keeps at most
     kept: set[int] = set()
     for start, end in pairwise([*bucket_starts(curve, buckets_count), len(curve)]):
         lows = highs = bucket = values[start:end]

@@ -1,4 +1,4 @@
-"""Store each attempt's points in a file beside its log, so that both have the same retention.
+"""Store the metric points that each attempt reports in a file beside its log, so that both have the same retention.
 
     <log root>/<workflow>/<task>.<item>.<attempt>.metrics
 

@@ -9,6 +9,9 @@ A restart repeats the steps since its checkpoint. Only these are compared, becau
 
 The current speed comes from the points as they arrive. Stored points are read once for each comparison, and once after
 a takeover, to find the speed at the attempt's start.
+
+`attention` calls `check_soon` when a later attempt reports points, and `run` then makes the comparison. The engine
+calls `with_speeds` for the status of items.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Accept the samples of replicas, and store each attempt's measured use as series apart from the task's own.
+"""Store each attempt's *measured use*, which is its GPU utilization, CPU use and memory, as metric series of its own.
+
+`UseRecorder.record` receives all samples, and also passes them to `execution.measured_use`.
 
 A point merges the samples that all replicas have sent since the previous point. Its step is the number of seconds since
 the workflow was accepted, so a later attempt never replaces an earlier one's points. All attempts together get about

@@ -9,6 +9,8 @@ know as much deletes nothing. For example, after a daemon with `audit_ms = "900d
 
 Earlier releases recorded no policy. On their databases, a daemon without settings waits for `UPGRADE_WAIT_MS`, which
 gives the operator's daemon time to record one.
+
+A new term calls `Cleanup.adopt_policy`. The jobs that delete data do so inside `step`, which records their failures.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tell the core what it needs to measure durations: when the wall clock is stepped, and when an outage began.
 
-A step shows as a change in the difference between the wall clock and the monotonic clock. A machine that sleeps has
-the same effect, so its tasks are not charged for the sleep.
+A *step* here is a jump of the wall clock, such as a correction by NTP. It shows as a change in the difference between
+the wall clock and the monotonic clock. A machine that sleeps has the same effect, so its tasks are not charged for the
+sleep.
 
 While tasks run, the leader saves the time in the record `ALIVE_RECORD`. The next leader thereby knows until when
 they ran, and whether its own clock is behind. `core.handlers.run_times` acts on both.

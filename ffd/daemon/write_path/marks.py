@@ -1,4 +1,9 @@
-"""Marks, and the daemon's own places for them. A mark says how far a database's counters have come."""
+"""Keep *marks* outside the database, by which `restores` notices that the database was restored from a backup.
+
+A mark is a copy of the database's counters, such as its commit number. A mark that is ahead of the database shows that
+commits were lost. A *place* stores a mark. This module has the places in the blob store and in ClickHouse's cold logs,
+and a runtime may have one too.
+"""
 
 from __future__ import annotations
 

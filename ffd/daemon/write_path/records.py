@@ -1,4 +1,8 @@
-"""Read and write records during one leader term. `plugins.interfaces.records` explains what records are."""
+"""Read and write *records*, which are stored keys and values without events, such as secrets and schedules.
+
+`StoredRecords` reads from the store and writes through the inbox. `cached` keeps all records with a prefix in memory,
+as a *view* that each commit updates. `plugins.interfaces.records` defines the interface.
+"""
 
 from __future__ import annotations
 

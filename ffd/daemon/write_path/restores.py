@@ -1,12 +1,17 @@
 """Notice that the database was restored from a backup, and begin the new history beyond the lost one.
 
-The leader copies its counters to a mark in each place that can outlive the database. A new leader reads them back:
+A restored database would reuse the commit numbers and run IDs that it has lost. So the leader copies these counters to
+a *mark* in each *place* that can outlive the database, such as the blob store. A new leader reads them back:
 
     the database ends at commit 40, and the blob store's mark is at commit 90    ->    commits 41 to 90 were lost
 
 Its first commit then has a much higher number, and skips the other counters (`core.handlers.restore`). The same
 happens after `--accept-loss` and `ffd restore`. A loss that shows later, in a sink or in a place that was unreachable,
 is recorded and ends the term, so that only recovery ever handles one. See docs/decisions/0028-restores.md.
+
+Recovery calls `Restores.check`. During the term, `committed` advances the mark, and `run` writes it. The *lineage* is
+the database's record of its restores. The *high-water file* in the state directory has the latest commit number.
+*Consent* is the operator's statement that commits were lost, which is kept in a file.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Keep the number of workflow names in memory bounded, and read the run numbers of the other names.
+"""Look up the last run number of a workflow name, such as 7 for `train.7`, while only recent names stay in memory.
 
-`core.handlers.run_numbers` explains why no run number is used twice. An unloaded name is the record
-`number/NAME:PROJECT`. The record stays when the name is used again, and the number in memory then takes precedence.
+`core.handlers.run_numbers` explains why no run number is used twice. A name that was moved out of memory is *unloaded*,
+and is the record `number/NAME:PROJECT`. The record stays when the name is used again, and the number in memory then
+takes precedence.
 """
 
 from __future__ import annotations

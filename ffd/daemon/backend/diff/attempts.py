@@ -1,6 +1,7 @@
 """Compare how the tasks of two runs were executed: their items, attempts, cache hits, doubts and GPUs.
 
-One event is one difference. For example, a task with another number of items is not also said to have more attempts.
+Each cause is reported as only one difference. For example, a task with another number of items is not also said to have
+more attempts.
 """
 
 from __future__ import annotations

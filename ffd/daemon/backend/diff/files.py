@@ -1,4 +1,8 @@
-"""Compare the code of two runs: their snapshots, or what ffd knows about the directory of a run without one."""
+"""Compare the code of two runs, for `ffd diff`.
+
+`run_diff` calls `compare_snapshots` if both runs have a code snapshot, and otherwise `compare_without_snapshots`. A
+snapshot is a ZIP file. Its *tree* is the project's files, and its *documents* are the submitted workflow files.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +105,7 @@ class _Snapshot:
         return name in self._source_names and (name, self._read(path)) in self._sources
 
     def mode(self, path: str) -> str:
-        mode = self.versions[path][2] >> 16
+        mode = self.versions[path][2] >> 16  # ZIP keeps the Unix mode in the upper half of a file's attributes.
         if stat.S_ISLNK(mode):
             return "link"
         return "executable" if mode & stat.S_IXUSR else "not executable"

@@ -1,4 +1,7 @@
-"""Compare the Python packages in two lock files, whose format `ffd._runner.python_env.locking` describes.
+"""Compare the Python packages of two runs, for `ffd diff`.
+
+`run_diff` calls `differing_locks`, and then `parse_lock` and `compare_locks` for each pair of lock files that differ.
+`ffd._runner.python_env.locking` describes their format.
 
 Only what gets installed counts. Indexes, mirrors and URLs are neither compared nor shown.
 """

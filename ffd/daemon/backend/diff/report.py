@@ -1,4 +1,8 @@
-"""Collect the entries of a comparison. Equal entries of several tasks are merged, and the size is limited."""
+"""Collect the result of `ffd diff` in a `Report`, to which each comparison adds its entries.
+
+An entry is a `Difference`, or an `Unknown` for something that ffd could not compare. Equal entries of several tasks are
+merged, and the number of entries is limited.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ UNKNOWN_COUNT = 20  # listed for each kind
 TASKS_COUNT = 20  # named in each entry
 NESTING_COUNT = 10  # the levels of maps whose entries are compared one by one
 DIGEST_CHARS = 12
+# What ffd cannot compare for any two runs. Every result lists these.
 NEVER_SEEN = (
     "the contents of volumes and buckets",
     "secrets' values",

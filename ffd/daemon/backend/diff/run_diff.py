@@ -1,4 +1,4 @@
-"""Read two runs and their blobs, and compare them. All computation happens in threads."""
+"""Answer `ffd diff`: read two runs and their blobs, and call each comparison. All computation happens in threads."""
 
 from __future__ import annotations
 

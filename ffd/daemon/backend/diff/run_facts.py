@@ -1,4 +1,7 @@
-"""Extract what a comparison needs from the stored rows of one run."""
+"""Extract what `ffd diff` compares from the stored rows of one run. The entry point is `read_facts`.
+
+A *resolver* is a task that the compiler adds for the field `python`. It writes the *lock* of the Python packages.
+"""
 
 from __future__ import annotations
 

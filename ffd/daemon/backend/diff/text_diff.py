@@ -1,4 +1,7 @@
-"""Show how two texts differ, in limited time and space."""
+"""Show how two texts differ, for `ffd diff`, in limited time and space.
+
+`Patches` writes unified diffs of files. `excerpts` and `clipped` shorten single values.
+"""
 
 from __future__ import annotations
 
