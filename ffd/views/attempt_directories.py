@@ -1,4 +1,7 @@
-"""Describe where an attempt keeps its files, also after it has ended, for `ffd cp`."""
+"""Describe where an attempt keeps its files, also after it has ended, for `ffd cp`.
+
+A runtime finds an attempt's directories from its launch request, so this module rebuilds the relevant part of that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tell users where a task's checkpoints are, when a restart pauses the task or a retry starts it over."""
+"""Tell users where a task's checkpoints are, when a restart pauses the task or a retry starts it over.
+
+A checkpoint directory's *owner* is "user" if the task's own path is used, "ffd" if ffd *manages* the directory, or
+"unknown" if that depends on the runtime. *Abandoned* checkpoints are those that a retry no longer gives to the task.
+"""
 
 from __future__ import annotations
 

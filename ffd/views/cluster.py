@@ -2,6 +2,9 @@
 
 These views are computed on demand and leave the state unchanged. A gang with reserved GPUs is named only if
 `is_visible` accepts its project. `api.access` hides the other names that a user may not see.
+
+A node's *mark* is its health record: cordons, quarantines and rests. A *rest* is a pause in the use of hardware after a
+*streak* of tasks that failed early on it. A *lane* is a group of similar pending gangs in the queue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Describe the gang roles of a task, and look up what a single rank requested."""
+"""Describe the gang roles of a task, and look up what a single rank requested.
+
+*Gang roles* divide a gang's replicas into groups with their own programs and resources, such as trainer and rollout. A
+*service* is a role that serves the others, and is stopped once they have succeeded.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Show what an attempt was measured to use beside what it requested."""
+"""Build the pages that show an attempt's measured GPU, CPU and memory use beside what it requested."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Group the pending task instances by the cause of their wait.
+"""Group the pending task instances by the cause of their wait, for the dashboard's overview and the metrics.
 
 A task instance is pending if its dependencies are satisfied but it has no resources. Instances that wait for a retry's
 backoff are not included. The cause comes from the checks of `ffd why`, which run once for each group of similar gangs
@@ -149,7 +149,7 @@ def _lane_groups(
         if not is_visible(project):
             yield PendingGroup(cause=HIDDEN, task_count=count, is_estimate=stride > 1)
             continue
-        live = state.workflows[key[0]]
+        live = state.workflows[key[0]]  # The key is (workflow, index of the task, item).
         name = live.dag.names[key[1]]
         cause = _cause(state, live, name, key[2], lane.kind.shape, free_millis)
         yield _group(cause, live, name, key[2], count, stride > 1)

@@ -1,4 +1,4 @@
-"""Predict which running tasks a change of quotas will stop.
+"""Predict which running tasks a change of quotas will stop, so that `ffd quota set` can warn the operator.
 
 A higher nominal quota lets a tenant's waiting gangs reclaim from borrowers, and a lower one makes its own running gangs
 borrowers. The scheduler runs in two dry runs, with and without the change, and the answer is the difference. A gang

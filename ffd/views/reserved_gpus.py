@@ -1,4 +1,9 @@
-"""Describe the reserved GPUs to a reader. Only tasks of the projects that the reader may see are named."""
+"""Describe the idle GPUs that are reserved for waiting gangs, for `ffd gpus`, `ffd nodes` and the dashboards.
+
+`unallocated_gpus` computes the *claims*, which are the GPUs reserved for each gang, and says when they are *stalled*.
+This module adds the names of the gang and of a *blocker*, which is a running task that it waits for. Only tasks of the
+projects that the reader may see are named.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Find the warnings about restarted services (see `handlers.faults.service_failures`)."""
+"""Find the warnings that a service was restarted, for `ffd why`, a run's details and lists of runs.
+
+A *service* is a gang role that serves the gang's other replicas. `core.handlers.faults.service_failures` stores these
+warnings with the item.
+"""
 
 from __future__ import annotations
 

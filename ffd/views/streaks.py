@@ -1,4 +1,9 @@
-"""Describe the streaks of early errors and the rests, for `ffd nodes`, `ffd why`, the dashboards and the metrics."""
+"""Describe the streaks of early errors and the rests, for `ffd nodes`, `ffd why`, the dashboards and the metrics.
+
+An *early error* is a failure soon after a task's start, and a *streak* is several in a row on one GPU or node. A streak
+can make that hardware *rest*, so that it gets no tasks for a while. If tasks fail early all over the cluster, that is
+an *outage*, during which starts may be *paced*, or limited in rate.
+"""
 
 from __future__ import annotations
 

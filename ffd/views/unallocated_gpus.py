@@ -1,4 +1,4 @@
-"""Say what each unallocated GPU is doing. The views, the metrics, `ffd usage` and `ffd simulate` all ask this module.
+"""Classify the unallocated GPUs by why they are idle, for the views, the metrics, `ffd usage` and `ffd simulate`.
 
 The first matching row applies:
 
@@ -17,6 +17,9 @@ Reserved GPUs are *stalled* if their gang has no reliable start time, and other 
 
 Amounts are in thousandths of a GPU, so shared GPUs and MIG slices count as fractions. Nothing here changes the queue,
 so classifying the GPUs cannot affect a scheduling decision.
+
+`classify_gpus` is the entry point. A *claim* is the GPUs that are reserved for one gang, and its *plan* is the
+scheduler's reservation or hold for that gang.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Build the usage report for `ffd usage` from the ended attempts in `quota.accounting` and the running attempts."""
+"""Build the usage report for `ffd usage` from the ended attempts in `quota.accounting` and the running attempts.
+
+An *account* is a project, a user and a GPU model. Its `Totals` are the GPU times in `MEASURES`, followed from the index
+`FIRST_CAUSE` on by the number of failures for each cause.
+"""
 
 from __future__ import annotations
 

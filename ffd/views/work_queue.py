@@ -1,4 +1,7 @@
-"""List the current and the failed values of a task's work queue."""
+"""List the current and the failed values of a task's work queue.
+
+In a *work queue*, a task's items are workers that take values from a shared list, one at a time.
+"""
 
 from __future__ import annotations
 

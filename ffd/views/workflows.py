@@ -2,6 +2,9 @@
 
 These views are computed on demand and leave the state unchanged. They also work for a finished workflow, which the
 caller loads into a separate `State`.
+
+The main entry points are `workflow_page`, `task_pages` and `item_pages`. `retry_preview` says what a retry would run
+again, and `task_inputs` returns the params and outputs that a running task may read.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Run the scheduling checks that explain why a task instance (item) is ready but has not started (`ffd why`).
 
+`examine` runs all checks and returns their details. `brief_checks` and `brief_reason` are cheaper variants for lists.
+Each check has the verdict "pass", "wait" or "fail", where "fail" means that waiting does not help. A *hold* keeps nodes
+for a gang that is recovering from a failure.
+
 The checks run on demand and call the same functions as the scheduler (design rule 11). Their results are not stored,
 and their cost does not grow with the number of pending items. `Visibility` hides the details of projects that the user
 may not see.

@@ -39,7 +39,7 @@ def cluster_check(state: State, it: PendingItem, findings: Findings, *, is_brief
     if is_brief and not infeasible and not (state.capacity.closed or state.capacity.unhealthy):
         return Check(name="cluster", verdict="pass", detail="")
     parts = parts_of_task(it.task, it.sizes()[-1])
-    # The census is that of the gang role with the fewest suitable nodes.
+    # Count the unsuitable nodes by reason, for the gang role that has the most of them.
     part, unfit = max(
         ((part, unfit_counts(state, part.request)) for part in parts), key=lambda pair: sum(pair[1].values())
     )

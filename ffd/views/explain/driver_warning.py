@@ -1,4 +1,7 @@
-"""Find a run's warning about the GPU driver (see `handlers.faults.driver_problems`)."""
+"""Find the warning about a GPU driver's problem in a run's items, for `ffd why`.
+
+`core.handlers.faults.driver_problems` stores that warning.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The parts of `ffd why` that explain a wait for resting hardware, or for a turn while starts are paced."""
+"""The parts of `ffd why` that explain a wait caused by *early errors*, which are failures soon after a task's start.
+
+A node or GPU with a streak of them *rests*, and gets no tasks for a while. If tasks fail early all over the cluster,
+that is an *outage*. Starts are then *paced*, so that each user starts one task per turn.
+"""
 
 from __future__ import annotations
 

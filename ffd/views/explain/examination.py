@@ -1,4 +1,8 @@
-"""The state that the scheduling checks of `ffd why` share while they examine one pending item."""
+"""The state that the scheduling checks of `ffd why` share while they examine one pending item.
+
+`checks` creates one `Examination` and passes it to each check, which may read what the earlier checks have filled in. A
+*lane* is a group of similar items in the queue, and its *shape* identifies their resource request.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Look at a gang with unequal roles one request at a time, so that `ffd why` can name the role that does not fit."""
+"""Look at a gang with unequal roles one request at a time, so that `ffd why` can name the role that does not fit.
+
+A gang's *roles*, such as trainer and rollout, may request different resources. A *part* is all replicas with one
+request.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Say what would let an item that is held back use the idle reserved nodes as a guest (see `guest_admission`)."""
+"""Tell a user of `ffd why` what would let their item start on the idle nodes that are reserved for another gang.
+
+A short task that runs on such nodes is a *guest*, and the reservations are its *hosts*. A longer guest is allowed if
+the waiting gang can stop it. `held_back` calls `note_guest_advice`, and the scheduler's `guest_admission` has the
+rules.
+"""
 
 from __future__ import annotations
 

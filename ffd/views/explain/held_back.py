@@ -1,4 +1,8 @@
-"""Explain why an item that fits now must wait for another gang's reservation or hold."""
+"""Explain in `ffd why` that an item fits now, but must wait so that it does not delay another gang.
+
+That gang has either a *reservation*, which is a planned start on certain nodes, or a *hold*, which keeps nodes or quota
+for it because it has waited too long or is recovering from a failure. `reservation_check` calls this module.
+"""
 
 from __future__ import annotations
 

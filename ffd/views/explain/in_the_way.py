@@ -1,4 +1,9 @@
-"""Find the running tasks in the way of a gang for which nodes are reserved or held."""
+"""Find the running tasks that a waiting gang needs to end, so that `ffd why` and the views of reserved GPUs can name
+one.
+
+The gang's *plan* is its reservation, or the hold that keeps its nodes while it recovers from a failure. A *guest* is a
+short task that was allowed onto the reserved nodes.
+"""
 
 from __future__ import annotations
 

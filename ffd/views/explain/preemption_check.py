@@ -1,4 +1,8 @@
-"""The `preemption` check of `ffd why`: which gangs are being preempted for a pending item, or why none are."""
+"""The `preemption` check of `ffd why`: which gangs are being preempted for a pending item, or why none are.
+
+The *victims* are the running attempts that the scheduler would stop. The check asks the scheduler for its plan, but
+stops nothing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Describe recovery holds, to the recovering gang's owner and to those who wait behind it."""
+"""Describe recovery holds in `ffd why` and `ffd nodes`, to the gang's owner and to those who wait behind it.
+
+A *recovery hold* keeps a failed gang's healthy nodes for its next attempt. If some nodes are missing, the hold also
+names *awaited* nodes, on which no new work starts so that they can replace them. A *suspect* node is one that the gang
+avoids for a while, because it may have caused the failure.
+"""
 
 from __future__ import annotations
 

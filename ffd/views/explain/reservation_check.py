@@ -1,4 +1,8 @@
-"""The `reservation` check of `ffd why`: the nodes that are set aside for a pending item, and when they become free."""
+"""The `reservation` check of `ffd why`: the nodes that are set aside for a pending item, and when they become free.
+
+`checks` calls `reservation_check`, then the preemption check, and then `with_start` to add the expected start. If the
+item has no reservation, a *forecast* computes the one that it would get.
+"""
 
 from __future__ import annotations
 

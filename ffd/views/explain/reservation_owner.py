@@ -1,4 +1,8 @@
-"""Find the preemption that makes room for a pending item."""
+"""Find out whether the scheduler is preempting other gangs for the item that `ffd why` examines.
+
+A preemption is recorded as a reservation of the item's *lane*, which is a group of similar items in the queue. It may
+therefore be for another item of that lane.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Describe the resource shortfall of a gang that does not fit.
+"""Describe for `ffd why` which resources a gang lacks, and which running attempts hold them.
 
-The description says where the gang comes closest to fitting, which resources are missing there, and which attempts are
-using them. It is computed from the per-node NumPy arrays in `scheduler.fit.fit_index`, without looping over nodes.
+`nearest` says where the gang comes closest to fitting, and which resources are missing there. It uses the per-node
+NumPy arrays in `scheduler.fit.fit_index`, without looping over nodes. `holders_on` and `holders_for` list the
+*holders*, which are the attempts that use those nodes or the gang's reserved nodes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The `space` check of `ffd why`: whether a pending item fits on the resources that are free now."""
+"""The `space` check of `ffd why`: whether a pending item fits on the resources that are free now.
+
+*Kept* nodes are free, but held for another gang that is recovering from a failure. If the item does not fit,
+`shortfall` describes what it lacks.
+"""
 
 from __future__ import annotations
 

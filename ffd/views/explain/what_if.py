@@ -16,6 +16,9 @@ undone. Each change is a string:
 
 In a fan-out, a change such as `gpus=N` applies to the item in question and to the pending items with lower indices.
 
+For the user's own changes, `views.why` calls `parse_changes` and `try_changes`. Otherwise, `suggest_changes` tries
+likely changes and returns those that help.
+
 A gang that would have to preempt others first counts as still waiting. The dry run can let another gang preempt before
 its `scheduling.patience_ms` has passed, so the gang in question may start later than predicted.
 """
