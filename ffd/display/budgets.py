@@ -9,7 +9,7 @@ from ffd.core.text import utc_text
 if TYPE_CHECKING:
     from ffd.core.pages import QuotaPage, StopPage
 
-_AWAITED = {"budget": "budget", "quota": "quota", "disabled": "admission"}
+_AWAITED = {"budget": "budget", "quota": "quota", "disabled": "admission"}  # by `StopPage.blocked_by`
 
 
 def awaited_after_drain(stop: StopPage) -> str:

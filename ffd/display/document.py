@@ -1,4 +1,7 @@
-"""Render a compiled workflow as human-readable YAML."""
+"""Render a compiled workflow as human-readable YAML. Its input comes from `views.readable.readable`.
+
+A compiled task stores some fields, such as `inherit_env`, as entries of its `env` (see `core.packed_env`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Format what tasks were measured to use. A missing value is never shown as a number."""
+"""Format a task's measured GPU, CPU and memory use beside what it requested. A missing value is never shown as a
+number.
+"""
 
 from __future__ import annotations
 

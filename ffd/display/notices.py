@@ -1,4 +1,6 @@
-"""Format a user's wishes for notices, and their delivery."""
+"""Format the output of `ffd notify`: which mail or Slack notices a user has asked for, and how the latest one was
+delivered.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@
 
 A Braille character has 2 x 4 dots, but only one color. Where curves cannot be told apart by color, or only ASCII is
 available, each curve is drawn with its own symbol instead. A `!` above the chart marks a NaN or infinite value.
+
+Callers name the series with `labelled`, may select some with `best`, and draw one metric with `chart`.
 """
 
 from __future__ import annotations

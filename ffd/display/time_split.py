@@ -1,4 +1,8 @@
-"""Format the split of a task's time into running, starting, waiting and lost, and its failures by cause."""
+"""Format the split of a task's time into running, starting, waiting and lost, for `ffd describe`.
+
+*Goodput* is the running share of that time. *Unconfirmed* time is what failed attempts ran without reporting a
+checkpoint, so it may or may not be lost.
+"""
 
 from __future__ import annotations
 

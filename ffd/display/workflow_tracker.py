@@ -3,6 +3,9 @@
 `ffd.cli.running.progress` creates a tracker from the task list and feeds it every event from the start of the
 workflow's event log. The tracker performs no I/O, and the cost of applying an event does not grow with the number of
 tasks.
+
+`WorkflowTracker.apply` updates each task's `Row`, and returns the `Change`s to print as progress lines. A row's `word`
+is the state that is shown for the task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Record the files that a cached task's Python processes read, with an audit hook (PEP 578).
+"""Record the files that a cached task's Python processes read, so that a later edit of one prevents a cache hit.
+
+`start` installs an audit hook (PEP 578). For each access, `_Recorder` asks `_Scope` whether the path counts, and
+appends an entry to the `_Log`.
 
 The processes of a replica append to one log just before each access, so a fork, `os._exit` or a kill loses nothing:
 

@@ -1,4 +1,8 @@
-"""Decide which environment variables may pass from a terminal or a daemon to a task."""
+"""Decide which environment variables may pass from a terminal or a daemon to a task.
+
+A task's *inheritance* is one of three levels: only `BASIC_VARIABLES`, also `LISTED_VARIABLES`, or all that
+`inheritable` returns.
+"""
 
 from __future__ import annotations
 

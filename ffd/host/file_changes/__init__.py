@@ -1,7 +1,7 @@
 """Record files, and tell later whether they have changed. All I/O here is blocking.
 
-The rule: a file has changed if its content differs from what the task got. Only a file that is too large to hash is
-compared by its size and modification time.
+A file's *version* is what is recorded of it, such as its size and checksum. A file has changed if its content differs
+from what the task got. Only a file that is too large to hash is compared by its size and modification time.
 
     versions       the types of versions, and their stored text
     sources        reads versions from the disk or a code snapshot, and compares them

@@ -1,4 +1,8 @@
-"""Read versions from the disk or from a code snapshot, and compare them with recorded ones.
+"""Read the versions of files from a *source*, which is a `Disk` or a code `Snapshot`, and compare them with recorded
+ones.
+
+A *version* is a size with a checksum or a time (see `versions`). A `Tree` has one version for a whole directory or glob
+pattern. `compare` returns the verdict for any recorded version.
 
 A file on disk is read again only if its status differs from that of the last read. The status includes the change time
 (ctime), which a program cannot set back as it can the modification time.

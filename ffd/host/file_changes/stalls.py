@@ -1,4 +1,8 @@
-"""Tell the daemon's reader which path a thread is reading, so that it can name and avoid a path that stalls."""
+"""Let the daemon notice a user's file that does not answer, as on a hung NFS mount, and avoid it afterwards.
+
+`daemon.checks.reader` runs each check in a thread with a `Progress`. The check passes each path through `visit` before
+it accesses the path, so the reader knows where a thread is stuck. Outside such a thread, `visit` only returns the path.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Read the files that a run's commands name at submission, and find the edits that a task gets."""
+"""Record a file that a run's commands name at submission, and find out later whether it was edited.
+
+A task without a code snapshot reads the user's files only when it starts. `read_submitted` records a file, and
+`find_edits` compares recorded files with the disk. `daemon.checks.submitted_files` keeps the records.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,11 @@ The processes of a replica append what happened to its *journal*, which `plugins
 exit. Each entry is a kind from this module or from `texts`, a space and a value, and ends with a NUL.
 
 A copy of this file runs as each process starts, on Python 3.8 or newer. It must be quick to import, and not import ffd.
+
+`start` is the entry point. It patches `open` and the import system to ask `_Hook.older_text`, and installs an audit
+hook that *marks* the source files that the task writes, because those are outputs and not edits. ffd cannot see the
+writes of other programs, so the hook also records the periods in which they ran. `texts` has the rules, and defines a
+file's *key*.
 """
 
 from __future__ import annotations

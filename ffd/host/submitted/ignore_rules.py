@@ -1,4 +1,7 @@
-"""Apply .gitignore files during a search. Git's own listing would walk all data that is not ignored."""
+"""Apply .gitignore files while `search` looks for a project's code and settings.
+
+Git's own listing would walk all data that is not ignored, so git is asked only for the tracked files.
+"""
 
 from __future__ import annotations
 

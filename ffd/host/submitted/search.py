@@ -1,4 +1,6 @@
-"""Find the code and settings below a directory. Nothing here reads a file's content, except for .gitignore.
+"""Find the code and settings below a directory, so that `store` can keep their text as it was at submission.
+
+Nothing here reads a file's content, except for .gitignore.
 
 The search skips hidden names, links to directories, Python environments, credentials and what git ignores. It takes
 the directories below source files first, so that a data set cannot use up `ENTRIES_COUNT` before a package is reached.

@@ -1,4 +1,7 @@
-"""Store the text of submitted files, and delete it with the last run that has it.
+"""Store the text of a run's code and settings at submission, and delete it with the last run that has it.
+
+The files of one submission are a *set*, which is stored as *packs* that runs can share. `SourceStore.add` writes the
+packs, `save` lists them in the run's entry, and `differing` finds the files that were edited since.
 
     <runs>/submitted/packs, written           see `texts`
     <state>/runs/submitted/runs/<workflow>    a run's `Entry`, which lists its sets
@@ -195,5 +198,5 @@ def _read_source(path: str) -> bytes:
 
 def _is_settled(signature: Signature, now_ns: int) -> bool:
     """Return whether a file is old enough that another change would give it another status."""
-    changed_ns = signature[3]
+    changed_ns = signature[3]  # the change time
     return changed_ns + (TICK_NS if changed_ns % 1_000_000_000 else COARSE_TICK_NS) < now_ns

@@ -8,6 +8,8 @@ A file's *key* is its real directory and its own name. A link is stored with its
 
 A copy of this file runs as each Python process starts, on Python 3.8 or newer. It must be quick to import, and not
 import ffd.
+
+`StoredSet` reads the packs. `TaskView.verdict` makes the decision for one file, in both the daemon and the `hook`.
 """
 
 from __future__ import annotations
