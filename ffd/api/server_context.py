@@ -1,4 +1,9 @@
-"""The state shared by a server's request handlers, and the authorization check that runs before each handler."""
+"""The state shared by a server's request handlers, and the authorization check that runs before each handler.
+
+The gRPC and HTTP servers call `ServerContext.access` for each request. It authenticates the caller, refuses blocked
+users, adds the roles from `ffd role grant`, applies the rate limits, and checks the operation's permission. While a
+stream is open, `stream` or `exec_stream` repeats these checks, except for the rate limits.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 `operation_table` defines the permission that each operation requires, for both gRPC and HTTP. Auth plugins verify user
 credentials, and `access` decides which workflows a caller can see.
+
+For each request, `ServerContext.access` calls `Authenticator.principal`, which identifies the caller, and then
+`permit`. A *verb* is the name of an operation, such as "cancel". `TokenMinter` issues the token that a task gets at its
+launch.
 """
 
 from __future__ import annotations
@@ -223,7 +227,7 @@ class Authenticator:
         audience = _audience_of(token)
         if audience == TASK_AUDIENCE:
             attempt = self._tokens.verify(token)
-        elif audience == [TASK_AUDIENCE] and self._identify is not None:
+        elif audience == [TASK_AUDIENCE] and self._identify is not None:  # A runtime's token has a list of audiences.
             attempt = await self._identify(token)
         else:
             return await self.auth.authenticate(token, peer)

@@ -1,4 +1,8 @@
-"""The part of `Access` that every operation uses: who is calling, what they may do where, and the audit of changes."""
+"""The base class of `Access`: who is calling, what they may do in which project, and the audit of their changes.
+
+An operation checks a permission with `require` or `check_project`. It then makes its change with `ask`, for a command
+to the core, or with `write`, for records such as roles and secrets. Both store the audit entry in the same commit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Look up the display names of users, and notice names that differ only in case."""
+"""Look up users' display names, and warn about names of users and groups that are written in the wrong case.
+
+Names are case-sensitive, so a role for `user:Ana` does not apply to `ana`. A *subject* is `user:NAME` or `group:NAME`.
+`case_warnings` checks the subject of a new role, and a workflow's approvers. `missed_roles` checks one user's roles.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A semaphore that teams share by the rule in `ffd.core.quota.teams`."""
+"""A semaphore that stops one team from taking all slots, as for blob transfers (see `ffd.core.quota.teams`)."""
 
 from __future__ import annotations
 

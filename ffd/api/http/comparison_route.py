@@ -1,4 +1,9 @@
-"""The HTTP route that puts runs, or trials of sweeps, side by side for the web pages."""
+"""The HTTP route that puts runs, or trials of sweeps, side by side for the web pages.
+
+`read_comparison` reads one row for each run or trial, with its outputs and last metrics as *cells*. `_compare` then
+adds the params, and the *settings* that differ. These are task fields, such as `env.LR`, of a run that has only one
+task.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The HTTP routes for a task's items, with what the command line derives from them."""
+"""The HTTP routes that list a task's instances (items), and find the W&B and MLflow links in an item's logs.
+
+The list also has facts that the command line computes itself, such as the rank whose log explains a failure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP route through which a replica reports measured use. A sidecar sends that with its log instead."""
+"""The HTTP route through which a replica reports its GPU, CPU and memory use. A sidecar sends that with its log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read the artifacts that are not stored, but are in their workflow's own directory on the daemon's machine.
+"""Read artifacts without `store: true` for a download, from their workflow's directory on the daemon's machine.
 
 A task chooses the path of its artifact, so the daemon serves a file only if its resolved path is inside the directory
 of that workflow, or of a workflow whose cached result it reused. All functions block, so call them from a thread.

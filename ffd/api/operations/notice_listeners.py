@@ -1,4 +1,13 @@
-"""Decide who wants to hear what about a run. A wish for the run overrides its label, which overrides `--mine`."""
+"""Decide which users get a message about a run (`ffd notify`), and about which *kinds* of news: start, problem or end.
+
+A user's *wish* is such a list of kinds. It has three sources, of which each overrides the previous one:
+
+1. `ffd notify --mine`, for all runs that the user submits or retries.
+2. The run's label `ffd-notify`, which `ffd run --notify` sets for the submitter.
+3. `ffd notify RUN`.
+
+Call `Listeners.refresh` with the records that `notices` has stored, and then `of_run` for each run.
+"""
 
 from __future__ import annotations
 

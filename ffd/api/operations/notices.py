@@ -1,7 +1,8 @@
-"""Read and change which notices the caller gets. `ffd.daemon.notices` sends the messages.
+"""The operation behind `ffd notify`, which reads and changes the caller's *wishes*: the news that they want about runs.
 
-Nobody names a recipient: an address comes from the operator's settings or from the user's login. Each user has one
-record with their wishes, and one for each sink with the outcome of their latest message.
+`ffd.daemon.notices` sends the messages, through a *sink* that the operator has configured. A request never names a
+recipient: an address comes from the operator's settings or from the user's login. Each user has one record with their
+wishes, and one for each sink with the outcome of their latest message.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from ffd.plugins.event_sink import SinkSettings
 
 Stored = TypeVar("Stored")
-WISHES = "notify/"
+WISHES = "notify/"  # This and the next constant are the prefixes of the records' keys.
 DELIVERIES = "notified/"
 RUNS_COUNT = 1_000  # A wish for a further run replaces the oldest.
 SHOWN_RUNS_COUNT = 20

@@ -2,6 +2,10 @@
 
 No response, error or audit entry contains a value. An invalid name is not quoted either, because it may be a value that
 was typed in the wrong place.
+
+A secret belongs to a project. A *personal* one (`--mine`) also has an owner, whose runs get it instead of the
+project's. Values are encrypted with the first key in the daemon's key file. The key of a *record* is only its name in
+the store.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Set the `ttl` of a run, and delete a run.
+"""Set how long a run is kept (`ffd set RUN ttl=...`), and delete a run or its trials' files (`ffd rm`).
 
 Anyone with `write` may keep a run for longer. Shortening its period or deleting it is for its submitter and the
 project's admins.

@@ -1,4 +1,8 @@
-"""Check a schedule that starts on another workflow's success, and decide what its runs may use.
+"""Check a schedule that starts on another workflow's success, and decide whether its runs get personal secrets.
+
+Such a schedule has `on`, the name of that workflow, instead of a cron expression. `checked_trigger` refuses a cycle of
+schedules when one is set. A triggered run gets the owner's personal secrets only if `is_own_success` is true, because
+it may run the files that the successful run produced.
 
 `plugins.support.trigger_records` explains why each success starts exactly one run.
 """

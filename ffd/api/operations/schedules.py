@@ -9,6 +9,9 @@ and Tuesday are recorded as missed. Wednesday's run starts, because it is within
 
 `daemon.jobs.schedule_runner` calls `fire` when a time is due, and `trigger` after a success. `schedule_owners` checks
 the permissions, `schedule_triggers` checks `on`, and `schedule_contents` describes the stored submission.
+
+Each change happens under the schedule's lock (`Locked`). *News* is a `ReportSchedule` command, which emits an event
+about the schedule, for example that it was paused or that a run was skipped.
 """
 
 from __future__ import annotations
@@ -92,7 +95,7 @@ class Locked:
         self._engine = engine
         self.records = records
         self.key, self.page = key, page
-        self.success_key = ""
+        self.success_key = ""  # the key of the `Success` record that `trigger` is handling
 
     def check_term(self) -> None:
         """Raise Unavailable if another leader may have changed the schedule. Do not await before the next write."""

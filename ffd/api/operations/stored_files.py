@@ -1,4 +1,8 @@
-"""Read single files of a stored artifact, for clients that do not know manifests. Each blob's checksum is verified."""
+"""Read single files of an artifact in the blob store, for HTTP clients that cannot decode its manifest themselves.
+
+A directory is stored as a *manifest*, which lists its files, and *chunks*, which are blobs with their joined contents.
+Each blob's checksum is verified.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Check a worker's request for the next value of its task's work queue."""
+"""Check a request of `ffd.work_queue` for the next value, and pass it to the engine. A *worker* is the calling item."""
 
 from __future__ import annotations
 

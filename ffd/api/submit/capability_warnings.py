@@ -1,6 +1,7 @@
 """Warn at submission about workflow features that the daemon's runtime does not support.
 
-Each feature has one entry in the table below. A feature with which a task would fail is refused instead.
+Each feature has one entry in `CAPABILITY_CHECKS`. A feature with which a task would fail is in `FATAL_CHECKS`, and is
+refused instead. `shared_files_warnings` and `required_claim` are separate checks, of `files` and of checkpoints.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Name the finished run from whose checkpoints a new run with another command may resume.
+"""Warn at submission if a new run may resume from the checkpoints that a finished run with another command has left.
 
     ffd run --checkpoint out -- python train.py --epochs 10
     ffd run --checkpoint out -- python train.py --epochs 20     gets a warning that names the first run

@@ -1,4 +1,4 @@
-"""Refuse the fan-outs whose items would resume from each other's checkpoints.
+"""Refuse at submission the fan-outs whose items would resume from each other's checkpoints.
 
     checkpoint.path in a matrix over lr and seed
     /scratch/out                                    shared by all items

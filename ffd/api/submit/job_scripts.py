@@ -1,7 +1,10 @@
-"""Check the job scripts that tasks name for what only sbatch provides: `#SBATCH` lines and Slurm's variables.
+"""Check at submission the shell scripts that tasks run, which may have been written as Slurm job scripts.
 
-Both get a warning. A script that inherits all variables is refused if it also runs `rm`, because this common clean-up
-would delete all of the user's scratch files:
+`job_scripts` lists the scripts, and checks those that are part of the workflow file. `review` then calls
+`JobScripts.warnings`, which reads and checks the others.
+
+Only sbatch provides `#SBATCH` lines and Slurm's variables, so both get a warning. A script that inherits all variables
+is refused if it reads a missing one and also runs `rm`, because this line would delete all of the user's scratch files:
 
     rm -rf /scratch/$USER/$SLURM_JOB_ID
 

@@ -6,7 +6,8 @@ The client writes them into the `run` script (`cli.running.one_line`), in one of
     ln -sfn -- /p/data data
     exec python train.py --amp                   (torchrun's arguments, in which the commands expand to nothing)
 
-The user did not write these commands. So the checks at submission look past them, and a trial runs them first.
+The user did not write these commands. So the checks at submission skip them, and `ffd shell RUN -- COMMAND`
+runs them before COMMAND.
 """
 
 from __future__ import annotations

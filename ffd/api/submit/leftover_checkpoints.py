@@ -1,7 +1,8 @@
-"""Doubt a fan-out without `checkpoint.path`, such as a sweep, whose items may resume from a file in the snapshot.
+"""Warn if all items of a fan-out, such as a sweep, may resume from an old checkpoint that was sent with the code.
 
-The file must be named like a checkpoint, and the program must name it and appear to resume. A checkpoint that the
-command names is an input.
+The warning is stored with the run, as the doubt `old_checkpoint`. It concerns only tasks without `checkpoint.path`. The
+file must be named like a checkpoint, and the program must name it and appear to resume. A checkpoint that the command
+names is an input.
 """
 
 from __future__ import annotations

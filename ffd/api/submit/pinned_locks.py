@@ -1,6 +1,7 @@
-"""Give a repeat the Python packages of the run that it repeats.
+"""Give a repeat (`ffd run --from RUN`) the Python packages of the run that it repeats.
 
-A resolver task with a pinned lock downloads that lock instead of asking a package index. The lock's URI is also in the
+A *resolver* is the task that ffd adds to turn Python requirements into a *lock*, the list of exact package versions. A
+resolver with a *pinned* lock downloads that lock instead of asking a package index. The lock's URI is also in the
 resolver's cache key, so the lock that the project's other runs share stays as it is. The tasks that use the packages
 depend only on the lock's content, so their cached results still match.
 

@@ -1,6 +1,8 @@
-"""Find the files of a code snapshot that decide each Python environment, so that they enter its resolver's cache key.
+"""Make ffd resolve a workflow's Python requirements again when their files in the code snapshot change.
 
-The compiler cannot do this, because `requirements.txt` may name other files, and the compiler reads none.
+A *resolver* is the cached task that ffd adds to choose the package versions for `python`. `with_python_files` adds the
+requirements' files and variables to its cache key. The compiler cannot do this, because `requirements.txt` may name
+other files, and the compiler reads none.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from ffd.errors import Refusal
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive
 
+# Each of these markers is added to a resolver's cache key, so that some cached results no longer match.
 _WITH_SETTINGS = "uv settings"  # excludes the cached locks of version 0.2, which ignored the project's uv settings
 _WITH_COMMANDS = "commands"  # excludes the cached locks that lack the commands of the project
 _THIS_RUN = Template(("run ", "run.id", ""))  # for a package outside the snapshot, which may have changed for any run

@@ -1,4 +1,7 @@
-"""Say what a repeat keeps of the original run, and what it changes."""
+"""Build the "keeps" and "changes" lines that `ffd run --from RUN` prints. The new run is a *repeat* (see `repeats`).
+
+`summarize` compares the file, the parameters, the code, the Python packages and the options with the original run's.
+"""
 
 from __future__ import annotations
 

@@ -5,11 +5,12 @@
     ffd run --from job.1 -- COMMAND       the stored file of a one-line job, with only its command replaced
     ffd run --from job.1 --gpus 2         a new file for that job, which the client builds, and the code of job.1
 
-`Submitter.prepare` checks the result like any submission of the caller, so a repeat grants nothing. The stages are:
+`Submitter` checks the result like any submission of the caller, so a repeat grants nothing. It calls, in this order:
 
 1. `find_repeat` looks up the original run, and fills in the file, the parameters, the code and the directory.
-2. `Repeat.complete` adds what depends on the compiled file: the labels, the keys, the wait and the Python locks.
-3. `Repeat.check` refuses a command that would use another run's checkpoints or overwrite its artifacts.
+2. `Repeat.complete` adds what depends on the compiled file: the labels, the `--env` keys, the snapshot and `after`.
+3. `Repeat.pin_locks` gives the repeat the original's Python packages (see `pinned_locks`).
+4. `Repeat.check` refuses a command that would use another run's checkpoints or overwrite its artifacts.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ The client sends a workflow file without tasks, whose `defaults` describe the sh
 image, resources, volumes, template and secrets are added to the file, so they pass the checks of any submission. Its
 evaluated variables, inputs and files are added after compilation, because they must not be read as expressions again.
 
-A trial is a shell for one command, which the client runs through the exec call (see `ffd.protocol.trial`).
+Here, a *trial* is the shell of `ffd shell -- COMMAND`, and not an item of a sweep (see `ffd.protocol.trial`). The
+*origin* names the task to reproduce, and the *source* (`ShellSource`) is what the daemon knows about that task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Find the tasks whose program cannot start, before they wait for their GPUs.
+"""Find at submission the tasks whose program cannot start, such as a missing script, before they wait for their GPUs.
+
+`task_programs` says what each task needs. `review` creates `StartChecks` and calls `warnings`. For the files in a code
+snapshot, it also calls `snapshot_files` or `snapshot_warnings`.
 
 | What is checked             | Where                                 | For whom                          |
 |-----------------------------|---------------------------------------|-----------------------------------|
@@ -41,6 +44,7 @@ from ffd.protocol.shapes import SHELL_LABEL
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive
 
+# These limits bound the work of a submission. What exceeds them is not examined.
 TASKS_COUNT = 200
 SCANNED_CHARS = 50_000  # of all examined tasks
 FILES_COUNT = 200

@@ -1,4 +1,4 @@
-"""Accept the environment variables that come with a submission or a retry."""
+"""Accept the variables of the user's terminal, which a submission or a retry sends so that its tasks inherit them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Find the program that a task starts first, and the files that it names.
+"""Find the program that a task starts first, and the files that it names, so that `start_checks` can look for them.
 
     set -x                                        skipped, because it creates no file and changes no path
     cd src                                        src must be a directory
@@ -77,6 +77,7 @@ class FirstProgram:
         self._directory = ""
         self._knows_lookup = True
         self._depth = 0
+        # The paths that an input or an earlier command may create. "." stands for any path.
         self._supplied = [join_path(path) for path in (*input_uris(task.env), *task.file_names)]
         if not isinstance(task.workdir, str) or "$" in task.workdir or task.workdir.startswith("~"):
             return

@@ -3,8 +3,9 @@
     cache: {files: [train.py]}, and train.py has `import model`       model.py
     cache: true without `code`, and the task runs `sh prep.sh`        prep.sh
 
-The submission stores their versions in `Cache.unkeyed_files`, and an edit causes a miss (`core.cache.hit_checks`).
-These versions count only for files that were not recorded when the task ran, as in a pod.
+`review` calls `searched_tasks`, `missing_code` and `with_versions`, which stores the files' hashes, their *versions*,
+in `Cache.unkeyed_files`. An edit then causes a cache miss (`core.cache.hit_checks`). These versions count only for
+files that the read recorder did not log when the task ran, as in a pod.
 """
 
 from __future__ import annotations
