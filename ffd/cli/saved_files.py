@@ -1,4 +1,7 @@
-"""The source of `ffd cp` when no daemon is running."""
+"""Let `ffd cp` read the files of attempts from this machine's disk while no daemon is running.
+
+A `Period` says which runtime, with which directory, ran a range of workflows (`plugins.support.runtime_history`).
+"""
 
 from __future__ import annotations
 

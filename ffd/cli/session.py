@@ -2,6 +2,13 @@
 
 Each invocation has one `Session`, stored in click's `ctx.obj`. All API calls use its `connect` function, which tests
 replace.
+
+A command passes an async function, `work`, to one of four methods. They differ in what happens if no daemon runs:
+
+    call     fails
+    read     reads the saved state
+    change   starts a maintenance daemon, which starts no tasks
+    browse   reads the saved state until a daemon starts
 """
 
 from __future__ import annotations

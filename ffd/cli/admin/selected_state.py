@@ -1,7 +1,7 @@
-"""Keep a command that works on local files from ignoring the daemon that the user has selected.
+"""Stop a command such as `ffd backup` from using the local state directory if the user has selected another daemon.
 
 The address alone cannot tell: `localhost` may be a port forwarded to a cluster, and a public name may be this machine.
-So the selected daemon is compared with the holder of the lease in the local database.
+So the selected daemon is compared with the holder of the leader's lease in the local database.
 """
 
 from __future__ import annotations

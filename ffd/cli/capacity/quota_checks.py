@@ -1,4 +1,4 @@
-"""Fetch what the warnings about quotas need. `views.quota_warnings` has the rules."""
+"""Fetch the warnings about quotas, for `ffd doctor` and after a change. `views.quota_warnings` has the rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The `ffd exec` command."""
+"""The `ffd exec` command, and the terminal handling that it shares with `ffd shell`.
+
+`replica_of` names the replica to enter. `run_command` then makes one streaming call, which sends stdin and changes of
+the terminal's size, and passes the command's output to `Printer`.
+"""
 
 from __future__ import annotations
 

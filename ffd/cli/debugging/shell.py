@@ -1,4 +1,9 @@
-"""The `ffd shell` command. `ffd._runner.shell` describes how a shell works."""
+"""The `ffd shell` command. A *shell* is a workflow with one task, which holds resources while the user works in it.
+
+For a new shell, `_prepare` builds the submission, from the current project or from the task to reproduce (`origin`).
+`shell_session` then connects the terminal. With `-- COMMAND`, `shell_trial` runs that command instead.
+`ffd._runner.shell` is the side that runs in the task.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Wait for a shell's task and connect the terminal to it, again and again until the user leaves or the shell ends."""
+"""Connect the terminal to the shell of `ffd shell`, and reconnect until the user leaves or the shell ends.
+
+`ShellSession.run` waits until the shell's task runs, and then starts `ffd-shell attach` in it, as `ffd exec` would.
+That program's exit code says why the connection ended, such as `DETACHED` or `ENDED`. Each connection passes the number
+of bytes already shown, so that the output continues from there.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Run one command in a new shell and end the shell, for `ffd shell -- COMMAND`.
 
-However this command ends, it cancels the shell. If it cannot, the shell ends itself (see `ffd.protocol.trial`).
+The code calls this a *trial*, which is unrelated to the trials of a sweep. However this command ends, it cancels the
+shell. If it cannot, the shell ends itself (see `ffd.protocol.trial`).
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@
 
 Each direction waits for its receiver, so a channel buffers only a few of SSH's windows, and a stalled channel does
 not hold up the others.
+
+`ssh_server` creates a `CommandChannel` or `PortChannel` for each request, and starts its `run`.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
 
 SSH_ERROR = 255  # ssh's exit code if the command has none
 NOT_FOUND = 127  # a shell's exit code for a missing program
-# A shell that gets short commands is not idle. Other tasks lack this file.
+# Updates the file by which `ffd shell` notices use, so that short commands keep it from idling. Other tasks lack it.
 MARK_USE = f'[ ! -w "$FFD_SPOOL_DIR/{USED}" ] || true >"$FFD_SPOOL_DIR/{USED}"; '
 # A command runs in Bash if the task has it, like a prompt or a `run` script. Debian's sh has no `source`, and reads
 # `train &> log` as a background job, which ends with the session. Bash may read .bashrc if its stdin is a socket.

@@ -1,4 +1,4 @@
-"""Make up the progress and the measured use of the demo's running tasks."""
+"""Make up the progress reports, and the GPU, CPU and memory use, of the running tasks in `ffd demo`."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class MeasuredRuntime(Runtime):
 
 
 def _sample(attempt: AttemptId, log: AttemptLog) -> UseSample:
-    level = attempt.workflow * 37 % 20
+    level = attempt.workflow * 37 % 20  # an arbitrary number from 0 to 19 that is constant for a workflow
     if attempt.workflow % IDLE_STRIDE == 0:
         percent = 2
     elif log.is_training:

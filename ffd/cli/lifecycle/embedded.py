@@ -1,4 +1,9 @@
-"""The reader of the saved state, which runs inside a command, and the settings of daemons that commands start."""
+"""Let commands such as `ffd ls` read the state directory while no daemon runs, and configure automatic daemons.
+
+* `serve_saved_state` runs a read-only API server inside the command's own process.
+* `own_settings` builds the settings of the temporary and maintenance daemons.
+* `report_unfinished` and the `print_` functions name the runs that need a daemon to continue.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +28,8 @@ if TYPE_CHECKING:
     from ffd.host.config.settings import Settings
 
 LIVE = ("accepted", "running", "suspended")
-UNFINISHED_READ = 50
-OTHERS_SHOWN = 3
+UNFINISHED_READ = 50  # the most unfinished runs that are fetched
+OTHERS_SHOWN = 3  # the most runs that one message names
 
 
 def settings_of(config: Config, address: str = "", pretend: str = "") -> Settings:

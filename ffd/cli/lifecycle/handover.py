@@ -10,6 +10,8 @@ A *lasting* daemon runs until it is stopped, as after `ffd daemon start`. A comm
 
 The record has only what decides how tasks run. It has no listener, export, backup or retention period. Slurm has a
 record of its own (see `runtime_choice`).
+
+A lasting daemon calls `remember_settings`, which writes the record. A temporary daemon reads it through `Handover`.
 """
 
 from __future__ import annotations

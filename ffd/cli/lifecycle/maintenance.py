@@ -1,4 +1,9 @@
-"""The maintenance daemon, which changes the saved state and stops tasks, but never starts one."""
+"""The maintenance daemon, which lets commands such as `ffd cancel` and `ffd rm` work while no other daemon runs.
+
+It runs inside the command. It changes the saved state and stops tasks, but never starts one. `routing` enters `daemon`,
+sends the command's requests, and then calls `wait_for_stops` and `report_waiting_cleanup`. `runner` calls
+`confirm_restarts` if a temporary daemon might restart an interrupted job.
+"""
 
 from __future__ import annotations
 

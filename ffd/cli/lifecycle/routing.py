@@ -1,4 +1,10 @@
-"""Send a command's requests to the daemon, or to what stands in for it when none is running."""
+"""Send a command's requests to the daemon or, if none is running, to a substitute. `Session` calls these functions.
+
+`send` tries the daemon first. Its fallback is `read_saved_state`, which uses a read-only server, or
+`change_saved_state`, which starts a maintenance daemon. `browse` is for viewers that stay open. `work` is the command's
+async function, which takes a client. `config.chosen` means that the user has configured an address, which never has a
+substitute.
+"""
 
 from __future__ import annotations
 

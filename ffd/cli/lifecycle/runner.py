@@ -1,4 +1,9 @@
-"""Start a workflow and follow it, on a temporary daemon if none is running. `run`, `submit` and `retry` use this."""
+"""Start a workflow and follow it, on a temporary daemon if none is running. `run`, `submit` and `retry` use this.
+
+A command creates a `Run` and calls `run`. Each pass of the loop in `run_to_completion` finds or starts a daemon, calls
+the command's `begin` unless that has already returned a `Follower`, and shows the progress. The loop repeats if the
+daemon is lost. `config.chosen` means that the user has configured an address, so no daemon is ever started.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Give `ffd web` and `ffd tui` one address for the daemon and, while none runs, the saved state."""
+"""Keep `ffd web` and `ffd tui` working while daemons start and stop, by reading the state directory in between."""
 
 from __future__ import annotations
 
@@ -60,6 +60,6 @@ def saved_version(config: Config) -> int | None:
     """
     if embedded.is_listening(config.address.text):
         return None
-    with suppress(OSError):
+    with suppress(OSError):  # A daemon writes this file to record its latest commit.
         return os.stat(f"{config.state.text}/high-water").st_mtime_ns
     return 0

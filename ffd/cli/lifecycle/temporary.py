@@ -2,6 +2,7 @@
 
 The daemon stays at least until its owner, such as `ffd run`, releases it or dies. It then exits within a moment if no
 work can advance, or if it simulates nodes. Otherwise it stays until no work can advance and no client is connected.
+`term` is the daemon's leader term, which has the loaded state. It is None while the daemon does not lead.
 """
 
 from __future__ import annotations

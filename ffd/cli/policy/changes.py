@@ -1,4 +1,8 @@
-"""Describe the differences between two policies, and what each can do to users."""
+"""Build the lines that `ffd policy diff` and `apply` print: each difference between two policies, and its effects.
+
+An *effect* is a warning such as "can preempt running work". `plan` calls `tenant_changes` for each tenant, and
+`fact_changes` for each schedule. `old` and `new` have the settings of all tenants (see `limits`).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ PREEMPTS_BY_SHARE = f"{PREEMPTS} under fair_share_preemption"
 STOPS_NEW_WORK = "refuses new work"
 CONFIRMED = (REMOVES_ACCESS, DELETES_SCHEDULE, REMOVES_LIMIT)  # what a truncated file would cause, so it needs --yes
 VALUE_CHARS = 80
-# The mark for each setting that refuses work if it is false, in the tenant and in those below it.
+# The effect of each setting that refuses work if it is false, in the tenant and in those below it.
 _REFUSALS = {"enabled": STOPS_NEW_WORK, "implicit_subprojects": f"{STOPS_NEW_WORK} in unlisted sub-projects"}
 _FILE_NAMES = {"weight_millis": "weight", "max_run_ms": "max_run_time"}
 

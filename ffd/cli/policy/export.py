@@ -1,4 +1,7 @@
-"""Write the daemon's policy in the syntax of a policy file."""
+"""Write the daemon's policy in the syntax of a policy file, with the schedules' workflow files (`ffd policy export`).
+
+A schedule that a file cannot describe gets the value `keep`, which tells `apply` to leave it as it is.
+"""
 
 from __future__ import annotations
 

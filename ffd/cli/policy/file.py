@@ -1,4 +1,8 @@
-"""Read a policy file, and report all its errors with their positions. This needs no daemon."""
+"""Read a policy file, and report all its errors with their positions. This needs no daemon.
+
+`PolicyFile` decodes the file with the structs in `syntax`, and builds a `Listed` for each tenant. `plan` reports the
+errors that only the daemon can find through the same object, inside `checking`, so that they have positions too.
+"""
 
 from __future__ import annotations
 

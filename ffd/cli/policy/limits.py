@@ -1,7 +1,9 @@
-"""Compute what each project may use, given the settings of all tenants.
+"""Compute what each project may use, given the settings of all tenants. `order` checks each edit on this model.
 
 A *field* is one thing that a request can set: a setting such as `max_priority`, a quota such as `gpus`, or a budget.
 Tenants are named as in the API, with `/` for the root. `TenantRow.parent` is always set, and is "" for the root.
+
+A tenant *withholds* the quota that it or its descendants do not lend. Its *reserve* is what its children withhold.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Read the daemon's present policy."""
+"""Read the daemon's present tenants, quotas, roles and schedules, which `plan` compares and `export` writes."""
 
 from __future__ import annotations
 

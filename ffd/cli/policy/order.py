@@ -12,6 +12,8 @@ Lowering `a` first would let a third team borrow 4 GPUs that neither policy lend
 The edits are sorted by `Phase`, which is nearly always safe. Each one is then tried on a model of the limits, and waits
 for later edits if it is not. The choice depends only on the present state, so planning again after an interruption
 continues with the same edits.
+
+`plan` calls `ordered_edits`. A tenant is *declared* once an operator has configured it. `limits` defines *withhold*.
 """
 
 from __future__ import annotations

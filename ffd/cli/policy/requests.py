@@ -1,4 +1,7 @@
-"""The API requests that `apply` sends. Each has its own audit entry."""
+"""Build the API requests that `ffd policy apply` sends. Each has its own audit entry.
+
+`plan` builds a `Request` for each change, which sends nothing yet. `send_all` then sends them in order.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Separate the keys among the `--env` options, which are sent beside the workflow file instead of in it."""
+"""Find the *keys* among the `--env` options, which are credentials such as HF_TOKEN.
+
+The project's readers can see the workflow file, so keys are sent beside it (see `api.submit.run_keys`).
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 A `Follower` fetches the task list once and then updates it from events, using `ffd.display.workflow_tracker`. It passes
 each change to the `View` selected by --progress. The terminal view is in `live`, and ctrl+c is handled in `interrupts`.
+The variable `board` is the `WorkflowTracker`, which has the current state of each task.
 """
 
 from __future__ import annotations

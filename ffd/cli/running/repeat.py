@@ -1,6 +1,7 @@
-"""The options with which `ffd run` and `ffd submit` repeat an earlier run, and the client's part of a repeat.
+"""Parse the arguments of `ffd run` and `ffd submit`, and do the client's part of a *repeat* (`--from RUN`).
 
-The daemon does the rest, in `api.submit.repeats`.
+`parse_arguments` decides whether a command submits workflow files, a one-line job or a run's stored file. For a stored
+file, `with_own_files` uploads any new code. The daemon does the rest of a repeat, in `api.submit.repeats`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The `ffd retry` command, which previews a retry and then starts it, optionally with an updated workflow file.
 
 `ffd.core.workflow.retries.retry_review` decides which tasks run again.
+
+For each run, `_update` uploads any new code. `_retry` then prints the preview, asks before results or checkpoints are
+discarded, and sends the retry. A command that follows the run does all this through `lifecycle.runner`.
 """
 
 from __future__ import annotations

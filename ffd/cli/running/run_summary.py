@@ -5,6 +5,8 @@ For example:
     sweep.2 succeeded in 2s: 6 succeeded
       pick | best loss is 0.161
     output:  ffd logs sweep.2
+
+A command collects its options with `hints_for`, and `progress.Follower` passes them to `lines` at the end of the run.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The `ffd submit` command, and the submission code and options that it shares with `ffd run`."""
+"""The `ffd submit` command, and the submission code and options that it shares with `ffd run`.
+
+`repeat.parse_arguments` interprets the command line. Each workflow then becomes a `WorkflowSubmission`, whose `send`
+uploads its code and submits it. `_Batch` sends them in turn. A *job* is the one-line form, `-- COMMAND`.
+"""
 
 from __future__ import annotations
 

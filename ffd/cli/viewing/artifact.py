@@ -100,7 +100,7 @@ def list_artifacts(session: Session, target: refs.Target, form: str) -> None:
 
     rows, page = session.read(work)
     has_failures = any(row["unsuccessful_attempt"] for row in rows)
-    columns = [column for column in COLUMNS if has_failures or column is not COLUMNS[4]]
+    columns = [column for column in COLUMNS if has_failures or column is not COLUMNS[4]]  # the column FROM
     output.emit_list(rows, columns, form, name, "no artifacts")
     print_expiry(page, hints.program())
     if count := sum(bool(row["missing"]) for row in rows):

@@ -1,4 +1,7 @@
-"""Print a healthy job's note. That about --gpus comes first, because many programs silently fall back to the CPU."""
+"""Print at most one note after a one-line job is submitted: that it lacks --gpus, or else `Workflow.advice`.
+
+The note about --gpus comes first, because many programs silently fall back to the CPU.
+"""
 
 from __future__ import annotations
 

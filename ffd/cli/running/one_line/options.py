@@ -1,4 +1,8 @@
-"""Parse and check the options of the one-line form, and tell a command from a list of workflow files."""
+"""Parse and check the options of a one-line job, such as `ffd run --gpus 1 -- python train.py`.
+
+`job_options` adds the options to a click command, and `OneLineCommand` remembers the words after `--`. `parse_job`
+decides whether the arguments are a command or workflow files. For a command, `job_of` builds and checks the `Job`.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +29,7 @@ from ffd.display import terminal
 
 AFTER_DASHES = "ffd.after_dashes"  # the key in click's `ctx.meta` of the arguments that follow `--`
 WORKFLOW_SUFFIXES = (".yaml", ".yml", ".json")
+# Recognizes a workflow file by its key `tasks`, or by the byte order mark of UTF-16.
 TASKS_KEY = re.compile(rb"""(^|[{,]|\xef\xbb\xbf)\s*["']?tasks["']?\s*:|\A\xff\xfe|\A\xfe\xff""", re.MULTILINE)
 READ_BYTES = 1 << 20  # of a file that may be a workflow or a program
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")

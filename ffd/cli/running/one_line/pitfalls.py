@@ -1,4 +1,7 @@
-"""Warn about input that works differently in a one-line job than in a terminal, such as data on stdin."""
+"""Warn about input that works differently in a one-line job than in a terminal, such as data on stdin.
+
+A task cannot read this command's stdin. A file that was redirected to it is refused, and other data gets a warning.
+"""
 
 from __future__ import annotations
 
