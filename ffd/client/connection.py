@@ -1,6 +1,13 @@
 """The client's gRPC connection, with lazy connect, retries with backoff, leader redirects and token refresh.
 
 All transport errors are translated into the exceptions in `ffd.errors`.
+
+`Client` uses one method of `Connection` for each kind of gRPC call:
+
+    call        one request and one response, with retries
+    send        a stream of requests
+    subscribe   a stream of responses; the caller retries, with a `RetryBudget`
+    exchange    streams in both directions, as for `ffd exec`
 """
 
 from __future__ import annotations
@@ -99,7 +106,7 @@ class Connection:
         self._notified_at_s = -math.inf  # when `on_wait` was last called
         self._channel: DaemonChannel | None = None
         self._stubs: dict[type[Any], Any] = {}
-        self._reached = False
+        self._reached = False  # whether the daemon has ever been reached; until then, no error is retried
         self._connection_failed = False  # whether the latest try ended with a connection error
         self._was_silent = False  # whether it ended because the daemon had stopped answering
         self._retry_s = self._timeout_s  # how long a call is retried

@@ -136,9 +136,10 @@ class World:
         self._exits_at_ms: list[int] = []  # a heap of the keys of `_exits`
         self._running: dict[AttemptId, _RunningAttempt] = {}
         self._checkpointed_ms: dict[tuple[int, str, int], int] = {}  # checkpointed progress of each stopped item
-        self._timers: list[tuple[int, int, Timer]] = []
+        self._timers: list[tuple[int, int, Timer]] = []  # a heap of (at_ms, sequence, timer), also with stale entries
         self._armed: dict[int, dict[tuple[str, AttemptId], int]] = {}  # workflow -> (kind, attempt) -> sequence
         self._armed_count = 0
+        # A heap with the next input of each stream from `feed`: (at_ms, stream number, input, tag, rest of the stream).
         self._feeds: list[tuple[int, int, AnyInput, Any, Iterator[TimedInput]]] = []
         self._feed_count = 0
         self._sequence = 0

@@ -1,11 +1,14 @@
-"""Divide a simulation's GPU-hours in the way that `ffd usage` divides a daemon's.
+"""Divide a simulation's GPU-hours into classes, such as allocated, reserved and free, as `ffd usage` does for a daemon.
 
-A sample holds until the clock next advances, so a short simulation is exact. To bound the cost of a long one, a sample
-also holds for a part of the time simulated so far: at least 1/1,000 with 100 nodes, and 1/100 with 1,000 or more. The
-allocated hours are always exact, and the other classes are scaled to fill the rest.
+`record.Recorder` calls `advance` before the clock moves, and `add_lost` after a failure. `usage` returns the result.
 
-The lost hours are the recorder's, so they equal LOST HOURS. The core would count the work of a task with `checkpoint`
-as kept if the task reports no saves, but a simulation knows what was saved.
+A *sample* counts the GPUs in each class. It is valid until the clock next advances, so a short simulation is exact. To
+bound the cost of a long one, a sample also stays valid for a part of the time simulated so far: at least 1/1,000 with
+100 nodes, and 1/100 with 1,000 or more. The allocated hours are always exact, and the other classes are scaled to fill
+the rest.
+
+The lost hours come from the recorder, so they equal the report's LOST HOURS. The core would count the work of a task
+with `checkpoint` as kept if the task reports no saves, but a simulation knows what was saved.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ class Tenant:
         self.waiting = Series(begin_ms)  # pending gangs
 
 
-Key = tuple[int, str, int]
+Key = tuple[int, str, int]  # workflow, task, item
 OnGang = Callable[[Gang, Outcome, int], None]
 
 
@@ -147,7 +147,7 @@ class Recorder:
         self.sizes: dict[int, Distribution] = {}
         self.capacity = Series(self.begin_ms)
         self.unit = ""  # "GPU", or "slot" if the cluster has no GPUs
-        self.bars: list[tuple[int, int, Bar]] = []
+        self.bars: list[tuple[int, int, Bar]] = []  # a heap of (GPU time, tie-breaker, bar), with the smallest first
         self.starts: list[Start] = []
         self.submitted = range(0)  # the IDs of the workflows from --submit
         self.running: dict[Key, Gang] = {}  # unfinished gangs that were allocated resources at least once

@@ -3,6 +3,9 @@
 Clients submit random workflows and send random commands while failures are injected. The failures then stop, and all
 workflows must finish. `play(seed)` returns the invariant violations, and the same seed always gives the same run. To
 debug a failing seed, run `python -m ffd.testing.histories SEED...`.
+
+`_run_scenario` starts two daemons in a `simulation.World`, and the simulated people: clients, an approver, an operator
+who cordons and drains nodes, and an administrator who changes tenants and quotas.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Check the invariants that span several steps of the core, such as "a task never ends twice".
 
 The ledger saves each step's rows as a store would, and replays its events into a separate `State`. After any step, a
-test can check that the stored rows, the replayed state and the in-memory state agree.
+test can call `compare` to check that the stored rows, the replayed state and the in-memory state agree. `record` runs
+the method that `_CHECKS` has for each event, before it replays that event.
 
 Each violation message starts with the invariant's ID from docs/invariants.md, such as S22. The invariants that need no
 history are checked by `core.invariants`.
@@ -26,7 +27,7 @@ from ffd.core.workflow.copies.computed_copies import run_dag
 from ffd.core.workflow.dag import Dag, dag_of
 from ffd.core.workflow.work_queue.owners import NO_VALUE
 
-Item = tuple[int, str, int]
+Item = tuple[int, str, int]  # workflow, task, item
 
 
 @dataclass

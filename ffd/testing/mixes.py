@@ -1,10 +1,10 @@
 """Randomized preemption tests, in which tenants with fixed and elastic gangs borrow GPUs from each other.
 
-`play(seed)` runs one scenario on the engine of `ffd simulate`, and the result's `faults` lists the invariant
+`play(seed)` runs one scenario (a `Mix`) on the engine of `ffd simulate`, and the result's `faults` lists the invariant
 violations. The same seed always gives the same scenario. Preemption must have these properties:
 
 * One attempt of a gang never preempts the same task instance twice (invariant L7). If an equal gang of the same project
-  starts first, the preemption counts for that gang, because the first gang in a lane gets the freed capacity.
+  starts first, the preemption counts for that gang, because the first of them in the queue gets the capacity.
 * Every gang eventually finishes (invariant L8).
 * Over many scenarios, the victims lose less work than the preempting gangs complete.
 

@@ -2,6 +2,9 @@
 
 Each action requires a permission (as reported by `whoami`), prompts the user once, and returns a result. A result
 with warnings has several lines.
+
+A screen lists a tuple such as `WORKFLOW_ACTIONS` in its `actions`, and `screens.frame.Frame` runs them. The `why`
+screen gets its fixes from `remedies`.
 """
 
 from __future__ import annotations

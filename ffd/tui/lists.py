@@ -1,6 +1,7 @@
 """Column definitions for the dashboard's live tables, which mirror commands such as `ffd ls` and `ffd nodes`.
 
-Each column has a width range and a priority (`worth`). Low-priority columns are hidden first on narrow terminals.
+A `Listing` defines one table. The numbers in `Column(title, text, 14, 30)` are its minimum and maximum width. `worth`
+is its priority, and low-priority columns are hidden first on narrow terminals. `by` gives its sort key.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Search the logs of several replicas as they stream past, keeping only the matching lines."""
+"""Search the logs of several replicas for the dashboard's log viewer, keeping only the matching lines.
+
+`screens.logs` passes each chunk of the stream to `LogSearch.take`, and calls `end` after the last one.
+"""
 
 from __future__ import annotations
 

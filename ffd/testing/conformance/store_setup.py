@@ -1,6 +1,8 @@
 """Helpers for store tests that open stores, acquire the leader lease and build small commits.
 
 The events, rows and listings (a workflow's searchable columns) in each commit are consistent with each other.
+
+A check enters `leading`, and passes `commit` the changes (`Part`s) that functions such as `accepted` and `ended` build.
 """
 
 from __future__ import annotations

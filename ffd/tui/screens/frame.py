@@ -1,4 +1,8 @@
-"""The layout shared by all screens: a status bar, breadcrumbs, a key bar and a text prompt.
+"""`Frame`, the base class of all dashboard screens: a status bar, breadcrumbs, a key bar and a text prompt.
+
+A subclass provides its content in `body`, and its selection in `target` and `acted_on`. The key of an `Action` calls
+`action_do`, which asks for confirmation and sends the request. `update_frame` redraws the bars, which consist of
+`Part`s.
 
 Example:
     ffd prod-a │ 312 active workflows │ 1,204 running │ 47 queued │ ● live

@@ -1,4 +1,8 @@
-"""The log viewer, which merges the live output of all replicas of a workflow, task or item."""
+"""The log viewer, which merges the live output of all replicas of a workflow, task or item.
+
+`asked` is what the user has selected, and `subject` is the part of it that is shown, such as the rank that failed. A
+search reads all logs of `asked` in a second stream (see `log_search`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The panel that holds the GPU map and its legend, and keeps them up to date."""
+"""The overview's panel that holds the GPU map (`widgets.rack_map`) and its legend, and keeps them up to date."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _reserved_legend(nodes: Sequence[MapNode]) -> str:
 
 
 class MapPanel(Panel):
-    """The GPU map with its legend. `fallback` creates the content for a daemon that does not serve the map."""
+    """The GPU map with its legend. The overview calls `highlight` with the selected run."""
 
     DEFAULT_CSS = """
     MapPanel > Bar { display: none; }

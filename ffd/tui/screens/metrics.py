@@ -1,4 +1,7 @@
-"""The dashboard's equivalent of `ffd metrics`: a live chart of one metric, with trials and runs overlaid."""
+"""The dashboard's equivalent of `ffd metrics`: a live chart of one metric, with trials and runs overlaid.
+
+`Metrics._follow` polls `_find` for the curves of the selected metric, and `_draw` passes the best of them to `Chart`.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,8 @@ POLL_INTERVAL_S = 2.0
 IDLE_FACTOR = 10  # the pause is at least this many times as long as the last request, to spare the daemon
 POINTS_COUNT = 1_000  # per series
 MAX_SERIES_COUNT = 256  # per workflow; the rest of a larger sweep is not fetched
-TOP_COUNT = 6
+TOP_COUNT = 6  # the most curves in a chart
+# The style for each ANSI code in the lines from `plot`.
 STYLES = {
     code: Style.parse(name)
     for code, name in {

@@ -3,6 +3,8 @@
 A panel without content is hidden, and spare lines show the selected run's log and curve.
 
 Each panel has its own actions. Tab and the arrow keys move between panels.
+
+Each update calls `update_frame`, which asks how many lines each panel could fill and lets `overview_layout` place them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The overview's tables of tenants, pending work and alerts."""
+"""The overview's tables of tenants, pending work and alerts.
+
+Each is a `Listing`, which `screens.overview` shows in a `FedRows`. The numbers in a `Column` are its widths.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The form that starts a run with other parameters, from an earlier run or from a schedule."""
+"""The form that starts a run with other parameters, from an earlier run or from a schedule.
+
+`ParamForm` calls a subclass's `load` when it opens. When the user starts the run, it calls `confirm` and then `start`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The screen with the list of runs, where the user finds runs and acts on one or on a selection."""
+"""The screen with the list of runs, where the user finds runs and acts on one or on a selection.
+
+The user *marks* runs with `v`. "Cancel all" and "retry all" apply to the marked runs, or else to those that pass the
+filter (see `bulk`). `runs.RunHistory` fetches the rows.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A map of the GPU nodes, grouped by rack or block and colored by tenant, on which a node can be selected."""
+"""A map of the GPU nodes, grouped by rack or block and colored by tenant, on which a node can be selected.
+
+`map_layout` decides where each node appears. `cells_of` chooses the *cells*, each a character and a style, for the GPUs
+there. Amounts that end in `_millis` are thousandths of a GPU.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ from ffd.tui.widgets.lines import Lines
 
 Cell = tuple[str, Style]
 FREE: Cell = ("·", state_styles.DIM)
-HELD: Cell = ("░", state_styles.style("wait"))
+HELD: Cell = ("░", state_styles.style("wait"))  # reserved for a waiting gang
 CORDONED: Cell = ("▒", state_styles.style("wait"))
 BROKEN: Cell = ("✗", state_styles.style("failed") + state_styles.BOLD)
 HIGHLIGHTED: Cell = ("█", state_styles.BOLD)

@@ -1,4 +1,8 @@
-"""A sortable, filterable table that adapts to the terminal's width by resizing and hiding columns."""
+"""A sortable, filterable table that adapts to the terminal's width by resizing and hiding columns.
+
+The owner passes the rows to `Table.show`, which filters and sorts them. `arrange` chooses the columns that fit, and
+`Lines`, the base class, calls `draw` for each visible line.
+"""
 
 from __future__ import annotations
 
