@@ -228,6 +228,24 @@ def test_python_sends_its_variables_and_other_requests_never_lose_a_runs(user):
     assert saw("w.4") == "nothing"
 
 
+def test_a_retry_without_variables_is_refused_only_for_those_that_its_tasks_use(user):
+    user._start(["daemon", "run"])
+    cases = [
+        ({"inherit_env": False}, {"TAG": "1"}, ""),
+        ({"inherit_env": False}, {"TAG": "1", "TZ": "mine"}, "TZ"),
+        ({"cache": True}, {"TAG": "1"}, ""),
+        ({"cache": True}, {"TAG": "1", "HF_HOME": "/mine"}, "HF_HOME"),
+        ({"env": {"TAG": "fixed"}}, {"TAG": "1", "SSH_TTY": "/dev/pts/9"}, ""),
+        ({"env": {"TAG": "more:$TAG"}}, {"TAG": "1"}, "TAG"),
+    ]
+    program = "import ffd, ffd.sdk.calls; ffd.sdk.calls.Calls.variables = lambda self: {}; ffd.run('w').retry()"
+    for fields, terminal, lost in cases:
+        (user.home / "work/w.json").write_text(json.dumps({"name": "w", "tasks": {"t": {"run": "false", **fields}}}))
+        assert "failed" in ffd(user, "run", "w.json", **terminal)
+        done = subprocess.run([sys.executable, "-c", program], env=user.environment, capture_output=True, text=True)
+        assert f"would run without its {lost}" in done.stderr if lost else done.returncode == 0, (fields, done.stderr)
+
+
 def test_a_run_stays_closed_to_others_after_its_daemon_gets_tokens(user):
     (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo saw ${TAG-nothing}; false'}}")
     assert "saw mine\n" in ffd(user, "run", "w.yaml", TAG="mine")

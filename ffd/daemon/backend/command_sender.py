@@ -178,8 +178,9 @@ class CommandSender:
                 row = row_of(command.workflow, rows)
                 if row is not None and (seen is None or seen.round != row.round):
                     return None
-                if row is not None and not command.submitter_env:
-                    term.submitter_envs.require_same_variables(row, "retry", command.by)
+                if row is not None and row.inherits_terminal and not command.submitter_env:
+                    _, spec = await term.reads.read(command.workflow, partial(row_and_spec, command.workflow))
+                    term.submitter_envs.require_same_variables(row, command.mended or spec, "retry", command.by)
                 await check_retry(self._deps.store, command.workflow)
                 await deferred.continued_tasks.check_checkpoints_kept(self._deps, term, command)
                 command = msgspec.structs.replace(command, rows=rows)

@@ -30,7 +30,7 @@ async def preview_with_warnings(
     """Return what a retry would do. `spec` is the definition that it would run."""
     workflow = command.workflow
     if row.state in TERMINAL and not submitter_env:
-        term.submitter_envs.require_same_variables(row, "retry", "" if submitter_env is None else row.by)
+        term.submitter_envs.require_same_variables(row, spec, "retry", "" if submitter_env is None else row.by)
     command, unread = await term.checks.at_retry(command, row)
     page = await term.reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
     await check_checkpoints_kept(deps, term, command)

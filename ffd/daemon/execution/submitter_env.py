@@ -18,12 +18,19 @@ from ffd.core.reports import WarningFound
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
+from ffd.core.workflow.inheritance import inheriting_tasks
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.execution import variable_warnings
 from ffd.daemon.execution.inherited_keys import InheritedKeys
 from ffd.daemon.execution.launch_secrets import SecretValues
 from ffd.daemon.execution.variable_files import VariableFiles, checksums_beside
-from ffd.daemon.execution.variable_sources import Sources, choose_sources, daemon_variables, left_behind_variables
+from ffd.daemon.execution.variable_sources import (
+    Sources,
+    choose_sources,
+    daemon_variables,
+    left_behind_variables,
+    used_names,
+)
 from ffd.errors import FfdError, Unavailable
 from ffd.host.variables import GPU_LIST
 from ffd.plugins.interfaces.records import Attachment, Changes
@@ -93,17 +100,20 @@ class SubmitterEnvs:
             warnings += variable_warnings.gpu_list_warnings(command.spec, terminal, os.environ, is_lasting)
         return replace(answer, warnings=warnings)
 
-    def require_same_variables(self, row: Workflow, action: str, user: str) -> None:
-        """Raise `Refusal` unless the daemon has the variables that a run had from its terminal.
+    def require_same_variables(self, row: Workflow, spec: Spec, action: str, user: str) -> None:
+        """Raise `Refusal` unless the daemon has the variables that the tasks of `spec` use from the run's terminal.
 
         This is for a retry or a repeat (`action`) that brings no variables. Only the run's submitter sees names.
         """
         if self._directory is None or not row.inherits_terminal:
             return
         saved = checksums_beside(self._directory).load(row.id)
-        differences = saved.compare(daemon_variables(self._deps)) if saved else None
-        if refusal := variable_warnings.refusal_without_terminal(row, action, differences, user):
-            raise refusal
+        if saved is not None:
+            differences = saved.compare(daemon_variables(self._deps))
+            if names := used_names(spec, differences.missing | differences.changed):
+                raise variable_warnings.refusal_without_terminal(row, action, names, user)
+        elif inheriting_tasks(spec, inherits_terminal=True):
+            raise variable_warnings.refusal_without_terminal(row, action, (), user)
 
     def retry_warnings(
         self, row: Workflow, spec: Spec, again: Container[str], terminal: Mapping[str, str]
@@ -127,7 +137,7 @@ class SubmitterEnvs:
     def repeat_warnings(self, original: Workflow, command: Submit, terminal: Mapping[str, str]) -> tuple[str, ...]:
         """Name the variables in which a repeat from `terminal` differs from the run `original`."""
         if command.inherits_terminal and not terminal:
-            self.require_same_variables(original, "repeat", command.by)
+            self.require_same_variables(original, command.spec, "repeat", command.by)
         sources = choose_sources(self._deps, command.spec, command.inherits_terminal, terminal)
         if self._directory is None or not sources.from_submitter:
             return ()

@@ -7,21 +7,23 @@
 | Shared                             | `sbatch` tasks          | Laid over the daemon's                             |
 
 `Launch.inheritance` says how many of them a task inherits. A retry or repeat that brings no variables, as from a
-browser, gets the daemon's. It is refused if the run had other values from its terminal.
+browser, gets the daemon's. It is refused if the run's tasks had other values from its terminal.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
 from ffd.core.packed_env import inherits_env
+from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task
-from ffd.core.workflow.inheritance import inheriting_tasks
+from ffd.core.workflow.inheritance import inheritance_of, inheriting_tasks
 from ffd.core.workflow.one_line import is_one_line
 from ffd.daemon.dependencies import Dependencies
-from ffd.host.variables import BASIC_VARIABLES, inheritable, slurm_settings
+from ffd.host.variables import BASIC_VARIABLES, LISTED_VARIABLES, SESSION_VARIABLE, inheritable, slurm_settings
+from ffd.plugins.support.python_envs import INHERITED_BY_UV
 
 
 class Sources(NamedTuple):
@@ -62,6 +64,25 @@ def choose_sources(deps: Dependencies, spec: Spec, inherits_terminal: bool, term
     from_daemon = [task for task in tasks if task.kind != "sbatch"]
     saved = daemon_variables(deps) | variables if from_submitter else {}
     return Sources(saved, is_for_sbatch=True, from_submitter=from_submitter, from_daemon=from_daemon)
+
+
+def used_names(spec: Spec, names: Iterable[str]) -> list[str]:
+    """Return those of a terminal's variables that can affect a task of a run that was submitted there."""
+    tasks = all_role_tasks((*spec.tasks, *spec.finally_tasks))
+    candidates = sorted(name for name in names if not SESSION_VARIABLE.fullmatch(name))
+    return [name for name in candidates if any(_uses(task, name) for task in tasks)]
+
+
+def _uses(task: Task, name: str) -> bool:
+    if task.resolves_python and (name.startswith("UV_") or INHERITED_BY_UV.fullmatch(name)):
+        return True
+    if task.image:  # Apptainer takes its own settings from the terminal.
+        return True
+    own_value = task.env.get(name)
+    if name in task.secrets or (isinstance(own_value, str) and name not in own_value):  # unlike `/opt/bin:$PATH`
+        return False
+    inheritance = inheritance_of(task, inherits_terminal=True)
+    return inheritance == "all" or name in BASIC_VARIABLES or (inheritance == "listed" and name in LISTED_VARIABLES)
 
 
 def daemon_variables(deps: Dependencies) -> dict[str, str]:

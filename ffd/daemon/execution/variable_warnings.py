@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import filterfalse
 
 from ffd.core.model import Workflow
 from ffd.core.packed_env import program_variables
@@ -56,16 +55,13 @@ def changed_since(
     return (f"the {action} gets {source} variables, which differ from those that {run} had ({'; '.join(parts)})",)
 
 
-def refusal_without_terminal(row: Workflow, action: str, differences: Differences | None, user: str) -> Refusal | None:
-    """Return the refusal of a retry or repeat (`action`) that would lack variables of the run's terminal, if any.
+def refusal_without_terminal(row: Workflow, action: str, names: Sequence[str], user: str) -> Refusal:
+    """Return the refusal of a retry or repeat (`action`) that would lack variables of the run's terminal.
 
-    `differences` compares the run's variables with the daemon's, and is None if the run's are unknown.
+    `names` is empty if the run's variables are unknown.
     """
     lacking = "them"
-    if differences is not None:
-        names = sorted(filterfalse(SESSION_VARIABLE.fullmatch, differences.missing | differences.changed))
-        if not names:
-            return None
+    if names:
         lacking = f"its {some(names, NAMES_SHOWN)}" if user == row.by else "some of them"
     message = f"{row.handle} had the variables of a terminal, and this {action} would run without {lacking}"
     command = "ffd retry" if action == "retry" else "ffd submit --from"
