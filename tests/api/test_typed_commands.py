@@ -11,6 +11,7 @@ from ffd.compiler.source.job_file import split_command
 from ffd.errors import Refusal
 
 PIECES = ("a", "-b=1", " ", " ", "\t", "\n", "\\\n", "\\", "'", '"', "#", "$X", "*", "~/", "'$ #'", '"\\$ \\a"', "é")
+PIECES += ("x=", ":", "{", "}", ",", "{1..3}", "{a,b}")
 
 
 @pytest.mark.parametrize(
@@ -22,6 +23,8 @@ PIECES = ("a", "-b=1", " ", " ", "\t", "\n", "\\\n", "\\", "'", '"', "#", "$X", 
         ("cd src\npython3 train.py", "several lines"),
         ('python3 train.py "$HOME"', r"\$ would have no effect"),
         ("python3 ~/train.py", "~ would have no effect"),
+        ("python3 train.py data=~/sets", "~ would have no effect"),
+        ("python3 train.py --seeds {1..3}", "would have no effect"),
     ],
 )
 def test_a_command_that_needs_a_shell_is_refused(line, error):
@@ -32,13 +35,15 @@ def test_a_command_that_needs_a_shell_is_refused(line, error):
 def test_a_pasted_command_keeps_its_words():
     line = "# try 2\r\nenv A=1 python3 t.py \\\r\n  --tag\\\r\n a#b  # was 1\r\n"
     assert split_command(line) == ["env", "A=1", "python3", "t.py", "--tag", "a#b"]
+    words = ["t.py", "--betas={b1},{b2}", "{lr}/../{seed}", "--out=~", "layers=[1,2]"]
+    assert split_command(" ".join(words)) == words
 
 
 @pytest.mark.process
 def test_an_accepted_command_has_the_words_of_a_shell(tmp_path):
     rng = random.Random(0)
     accepted = {}
-    for _ in range(3_000):
+    for _ in range(6_000):
         line = "show " + "".join(rng.choices(PIECES, k=rng.randrange(8)))
         try:
             accepted[line] = split_command(line)[1:]

@@ -31,6 +31,7 @@ DESCRIPTION_CHARS = 800
 _QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\\r\n|\\.""", re.DOTALL)
 _SETUP_SEPARATOR = re.compile(r"\n| && (?=ln |\{ )")
 _SHELL_SYNTAX = re.compile(r"[|&;<>$`*]|^~")
+_HOME_IN_ASSIGNMENT = re.compile(r"[A-Za-z_]\w*\+?=(?:.*:)?~", re.ASCII)  # Bash also expands it in an argument.
 _EXPANSION = re.compile(r"[$`]")
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
 # A comment, a continued line, a word, or a quote or backslash that nothing completes
@@ -88,10 +89,20 @@ def split_command(line: str) -> list[str]:
 def _unquoted(word: str) -> str:
     """Remove a word's quotes and escapes. Raise `Refusal` if a shell would expand or interpret a part of it."""
     expanded = (re.sub(r"\\.", "", part, flags=re.DOTALL) for part in _QUOTED.findall(word) if part[0] == '"')
-    if syntax := _SHELL_SYNTAX.search(_masked(word)) or _EXPANSION.search("".join(expanded)):
+    bare = _QUOTED.sub(lambda match: "" if match[0] in ("\\\n", "\\\r\n") else "-", word)
+    match = _SHELL_SYNTAX.search(bare) or _EXPANSION.search("".join(expanded))
+    if syntax := match[0] if match else _bash_expansion(bare):
         hint = "put it in single quotes, or write `bash -eo pipefail -c '...'`"
-        raise Refusal(f"no shell reads the command, so {syntax[0]} would have no effect", field="command", hint=hint)
+        raise Refusal(f"no shell reads the command, so {syntax} would have no effect", field="command", hint=hint)
     return _QUOTED.sub(_quoted_text, word)
+
+
+def _bash_expansion(bare: str) -> str:
+    """Name what Bash would expand in a word such as `data=~/x`, `{a,b}` or `{1..3}`, or return ""."""
+    if _HOME_IN_ASSIGNMENT.match(bare):
+        return "~"
+    in_braces = job_quoting.PLACEHOLDER.sub("-", bare).partition("{")[2].rpartition("}")[0]
+    return "{...}" if "," in in_braces or ".." in in_braces else ""
 
 
 def _quoted_text(match: re.Match[str]) -> str:
