@@ -41,6 +41,12 @@ def test_a_size_without_a_meaning_is_refused(text: str) -> None:
         parse_bound("memory", "nominal", text)
 
 
+@pytest.mark.parametrize("field", ["borrow_max", "lend_max"])
+def test_an_empty_value_lifts_no_limit(field: str) -> None:
+    with pytest.raises(Refusal):
+        parse_bound("gpus", field, " ")
+
+
 @pytest.mark.parametrize("resource", ["gpus", "gpu-hours/week"])
 def test_a_change_can_require_that_the_quota_exists_or_does_not(resource: str) -> None:
     cluster = Cluster(nodes(1))

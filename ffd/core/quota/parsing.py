@@ -39,7 +39,7 @@ def parse_bound(resource: str, field: str, value: Any) -> int | None:
     """
     if isinstance(value, str):
         value = _SPACE_BEFORE_UNIT.sub("", value.strip())
-    if value is None or (field in NO_LIMIT and value in ("", NO_LIMIT[field])):
+    if value is None or value == NO_LIMIT.get(field):
         return None
     return parse_amount(resource, value)
 

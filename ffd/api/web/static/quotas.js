@@ -18,13 +18,14 @@ export function editQuota(quota, done) {
   const resource = h("input", { required: true, value: quota?.resource ?? "gpus", oninput: adapt });
   /** @type {Record<string, string>} */
   const initial = quota?.text ?? HARD_LIMIT;
-  const inputs = Object.keys(BOUNDS).map((name) => h("input", { name, required: name === "nominal", value: initial[name], autocomplete: "off" }));
+  const inputs = Object.keys(BOUNDS).map((name) => h("input", { name, required: true, value: initial[name], autocomplete: "off" }));
   const [amount, ...borrowing] = Object.values(BOUNDS).map((label, index) => field(label, inputs[index]));
   const effect = h("p");
   function adapt() {
     const name = resource.value.trim();
     const isShared = name !== PER_USER && !name.startsWith("gpu-hours/");
     for (const each of borrowing) each.hidden = !isShared;
+    for (const input of inputs.slice(1)) input.required = isShared;
     patch(effect, isShared
       ? "Running tasks above the quota count as borrowing, and can be stopped when another tenant needs its own quota."
       : "Nothing can be borrowed. Running tasks continue, and new GPU tasks wait while the limit is reached.");
