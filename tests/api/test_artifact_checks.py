@@ -74,3 +74,14 @@ def test_each_version_of_a_file_is_hashed_once_even_after_an_interruption(artifa
     (root / "copy").write_bytes(b"c")
     (root / "copy").replace(root / "sub/config")
     assert read(files, check, "sub/config") == b"c" and files.read_bytes == 103
+
+
+def test_an_unchecked_listing_reads_nothing_but_refuses_a_known_change(artifact):
+    root, files, check = artifact
+    (root / "new").touch()
+    assert len(check.unchecked_entries(files)) == 5 and not files.read_bytes
+    for listing in (lambda: anyio.run(check.entries, files), lambda: check.unchecked_entries(files)):
+        with pytest.raises(Refusal, match="has changed since it was registered"):
+            listing()
+    (root / "new").unlink()
+    assert check.unchecked_entries(files) == anyio.run(check.entries, files)

@@ -59,7 +59,7 @@ class ArtifactFileName(msgspec.Struct):
 async def list_files(call: Call) -> ArtifactListing:
     files, check = await _files(call)
     if call.is_preferred:
-        return ArtifactListing(await anyio.to_thread.run_sync(files.entries))
+        return ArtifactListing(await anyio.to_thread.run_sync(check.unchecked_entries, files))
     return ArtifactListing(await check.entries(files))
 
 

@@ -39,6 +39,7 @@ class ArtifactCheck:
         self._recorded = recorded
         self._lock = anyio.Lock()
         self._intact: dict[str, Stamp] = {}  # the files when the artifact last had its checksum
+        self._changed: dict[str, Stamp] | None = None  # the files when it last had another one
         self.checksums: dict[str, _FileChecksum] = {}
 
     async def entries(self, files: ArtifactFiles) -> list[Entry]:
@@ -51,6 +52,13 @@ class ArtifactCheck:
                 if await anyio.to_thread.run_sync(_stamps, files, entries) != stamps:
                     raise changed_error(self._recorded["uri"], self._name)
                 self._intact = stamps
+        return entries
+
+    def unchecked_entries(self, files: ArtifactFiles) -> list[Entry]:
+        """List the artifact without reading it. Raise `Refusal` if it is known to have changed. This method blocks."""
+        entries = files.entries()
+        if self._changed is not None and _stamps(files, entries) == self._changed:
+            raise changed_error(self._recorded["uri"], self._name)
         return entries
 
     async def before_read(self, files: ArtifactFiles, relative: str) -> None:
@@ -73,6 +81,7 @@ class ArtifactCheck:
                 await anyio.to_thread.run_sync(self._read_more, files, unread, checksums)
         size = sum(stamp.size for stamp in stamps.values())
         if not await anyio.to_thread.run_sync(is_unchanged, self._recorded, checksums, size):
+            self._changed = stamps
             raise changed_error(self._recorded["uri"], self._name)
 
     def _keep_unchanged(self, stamps: dict[str, Stamp]) -> list[str]:

@@ -16,6 +16,8 @@ const MAX_READ_ITEMS = 200; // of each
 const MAX_LISTED_FILES = 500;
 const MAX_SEARCHED_COUNT = 50; // of the artifacts that are searched for images
 const MAX_SEARCHED_BYTES = 2 ** 26; // of all stored artifacts that are searched, because their files share blobs
+const MAX_CHECKED_BYTES = 2 ** 22; // of an artifact that the daemon compares with its checksum before any click
+const PROXY_WAIT_MS = 20_000; // A proxy waits at least this long for a response.
 const IMAGE_NAME = /\.(png|jpe?g|gif|webp|svg)$/i;
 const READABLE_URI = /^(ffd:\/)?\//;
 
@@ -91,14 +93,30 @@ function artifactsList(artifacts) {
     ["Task", sourceOf],
     ["Size", (each) => typeof each.size === "number" && format.size(each.size), "number"],
     ["Location", location, "muted"],
-    ["", (each) => READABLE_URI.test(each.uri) && !refusals.has(each) && downloadButton(() => open(each)), "number"],
+    ["", (each) => READABLE_URI.test(each.uri) && !refusals.has(each) && downloadButton(() => download(each)), "number"],
   ], { name: "artifacts", none: "There are no artifacts." }));
-  /** @param {Artifact} artifact */
-  const glance = (artifact) => filesOf(artifact, { Prefer: "unchecked" }).catch((error) => {
-    if (error instanceof ApiError && [403, 404, 409].includes(error.status)) refusals.set(artifact, error.message);
+  /** Show an error in place of the button if another click would meet it again, and return whether it would. @param {Artifact} artifact @param {unknown} error */
+  function noteRefusal(artifact, error) {
+    if (!(error instanceof ApiError && [403, 404, 409, 413].includes(error.status))) return false;
+    refusals.set(artifact, error.message);
     draw();
-    return [];
+    return true;
+  }
+  /** @param {Artifact} artifact */
+  const download = (artifact) => open(artifact).catch((error) => {
+    if (!noteRefusal(artifact, error)) throw error;
   });
+  /** @param {Artifact} artifact */
+  async function glance(artifact) {
+    try {
+      const files = await filesOf(artifact, true);
+      const isChecked = artifact.uri.startsWith("/") && format.sum(files.map((file) => file.size)) <= MAX_CHECKED_BYTES;
+      return isChecked ? await filesOf(artifact) : files;
+    } catch (error) {
+      noteRefusal(artifact, error);
+      return [];
+    }
+  }
   draw();
   // The key is unique, so that `patch` inserts this element instead of copying it.
   return h("div", { "data-key": Math.random() }, list, imageGallery(possibleImages(artifacts, glance)));
@@ -133,6 +151,7 @@ export function downloadButton(work) {
 
 /** Download a file, or list the files of a directory. @param {Artifact} artifact */
 async function open(artifact) {
+  if ((artifact.size ?? 0) > MAX_DOWNLOAD_BYTES) await filesOf(artifact, true); // Refuse a large file before the daemon reads it.
   const files = await filesOf(artifact);
   if (files[0]?.path === "") {
     /** @type {Api.ArtifactFileName} */
@@ -150,13 +169,31 @@ async function open(artifact) {
     h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Close")));
 }
 
+/**
+ * Request the list of an artifact's files. If a proxy gives up first, the daemon continues its check at the next request.
+ * @param {string} path @param {import("./router.js").Params} params @param {boolean} isUnchecked
+ * @returns {Promise<Api.ArtifactListing>}
+ */
+async function readListing(path, params, isUnchecked) {
+  for (;;) {
+    const sinceMs = performance.now();
+    try {
+      return await parse(await request(path, params, { headers: isUnchecked ? { Prefer: "unchecked" } : {}, isSlow: true }));
+    } catch (error) {
+      if (!(error instanceof ApiError && error.isUnreachable) || performance.now() - sinceMs < PROXY_WAIT_MS) throw error;
+    }
+  }
+}
+
 /** List the files of an artifact in the blob store or in its run's directory. @param {Artifact} artifact @returns {Promise<Entry[]>} */
-async function filesOf({ run, task, item, name, uri }, headers = {}) {
+async function filesOf({ run, task, item, name, uri }, isUnchecked = false) {
   const [, project, digest] = /^ffd:\/\/(.+)\/(\w+)$/.exec(uri) ?? [];
   const base = digest ? url`blobs/${digest}` : url`workflows/${run}/tasks/${task}/artifact`;
   const params = digest ? { project } : { name, item };
-  /** @type {Api.ArtifactListing} */
-  const { entries } = await parse(await request(`${base}/files`, params, { headers, isSlow: true }));
+  const { entries } = await readListing(`${base}/files`, params, isUnchecked);
+  if (entries[0]?.[0] === "" && entries[0][2] > MAX_DOWNLOAD_BYTES) {
+    throw new ApiError(`${name} is larger than ${format.size(MAX_DOWNLOAD_BYTES)}; use ffd artifact get`, 413);
+  }
   return entries.filter(([, kind]) => kind === "file" || kind === "executable").map(([path, , size]) => {
     const read = async () => {
       let blob = new Blob();
@@ -174,7 +211,6 @@ async function filesOf({ run, task, item, name, uri }, headers = {}) {
 
 /** @param {Entry} file @param {string} name */
 async function save(file, name) {
-  if (file.size > MAX_DOWNLOAD_BYTES) throw new Error(`${name} is larger than ${format.size(MAX_DOWNLOAD_BYTES)}; use ffd artifact get`);
   saveBlob(await file.read(), name);
 }
 
