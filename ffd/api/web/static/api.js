@@ -2,7 +2,7 @@
 // so a stream for each page would block the seventh.
 
 import { h, patch } from "./dom.js";
-import { LongInteger } from "./format.js";
+import { ExactNumber, keepFloatText } from "./format.js";
 import { fetchFromLeader } from "./leader.js";
 import { queryString } from "./router.js";
 import { authorize, onUnauthorized } from "./session.js";
@@ -13,7 +13,7 @@ const ROOT = new URL("../api/v1/", import.meta.url);
 const TIMEOUT_MS = 20_000; // until the response starts
 const SLOW_TIMEOUT_MS = 3_600_000;
 const RETRY_MS = 2_000;
-const LONG_INTEGER = /(?<![.\d])\d{16}/;
+const INEXACT_NUMBER = /(?<![.\d])\d{16}|\d(\.0|e[-+]?\d+)[,\]}\s]/;
 
 export class ApiError extends Error {
   /** @param {string} message @param {number} status The HTTP status, or 0 if there was no response. */
@@ -67,12 +67,17 @@ export async function parse(response) {
   return parseJson(await response.text().catch(noResponse));
 }
 
-/** Parse JSON. An integer that a number would round, such as a 64-bit seed, becomes a `LongInteger`. @param {string} text */
+/** Parse JSON. An integer that a number would round, such as a 64-bit seed, becomes an `ExactNumber`. @param {string} text */
 export function parseJson(text) {
-  /** @param {string} _ @param {unknown} value @param {{source?: string}} [context] */
-  const exact = (_, value, context) =>
-    !Number.isSafeInteger(value) && context?.source && /^-?\d+$/.test(context.source) ? new LongInteger(context.source) : value;
-  return JSON.parse(text, LONG_INTEGER.test(text) ? exact : undefined);
+  return JSON.parse(text, INEXACT_NUMBER.test(text) ? revive : undefined);
+}
+
+/** @this {object} @param {string} key @param {unknown} value @param {{source?: string}} [context] */
+function revive(key, value, { source } = {}) {
+  if (typeof value !== "number" || !source) return value;
+  if (/^-?\d+$/.test(source)) return Number.isSafeInteger(value) ? value : new ExactNumber(source);
+  if (source !== String(value)) keepFloatText(this, key, source);
+  return value;
 }
 
 /**

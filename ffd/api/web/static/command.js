@@ -15,7 +15,7 @@ export function commandText({ script, bindings = {}, argv = [], function: called
   /** @param {string} expression @param {(text: string) => string} escape */
   function fill(expression, escape = String) {
     const value = expression.trim().split(".").reduce(
-      (/** @type {any} */ found, name) => (found && Object.hasOwn(found, name) ? found[name] : undefined), scope);
+      (/** @type {any} */ found, name) => (found && Object.hasOwn(found, name) ? format.exact(found)[name] : undefined), scope);
     return value === undefined ? `\${{ ${expression} }}` : escape(format.value(value));
   }
   if (!script) {

@@ -7,8 +7,8 @@ const STATE_ORDER = [
 /** @type {Record<string, string>} */
 const ENDING = { cancelled: "cancelling", failed: "failing" };
 
-/** An integer that a number would round. Its text is exact, and unlike a BigInt it mixes with numbers in arithmetic. */
-export class LongInteger {
+/** A number with its exact text, such as a 64-bit seed or the float `1.0`. Unlike a BigInt, it mixes with numbers in arithmetic. */
+export class ExactNumber {
   /** @param {string} digits */
   constructor(digits) {
     this.digits = digits;
@@ -21,6 +21,23 @@ export class LongInteger {
   valueOf() {
     return Number(this.digits);
   }
+}
+
+/** The floats that JavaScript would write differently, by their map or list and their key. @type {WeakMap<object, Map<string, string>>} */
+const floatTexts = new WeakMap();
+
+/** Remember how the daemon wrote a float, for `exact`. @param {object} holder @param {string} key @param {string} text */
+export function keepFloatText(holder, key, text) {
+  floatTexts.set(holder, (floatTexts.get(holder) ?? new Map()).set(key, text));
+}
+
+/** Copy a parsed map or list, so that its floats have the text that a task gets: `1.0` instead of `1`. @param {any} values @returns {any} */
+export function exact(values) {
+  const texts = floatTexts.get(values);
+  if (!texts) return values;
+  const copy = Array.isArray(values) ? [...values] : { ...values };
+  for (const [key, text] of texts) copy[key] = new ExactNumber(text);
+  return copy;
 }
 
 /** @param {string} state */
@@ -165,17 +182,17 @@ export function value(given) {
   return typeof given === "string" ? given : json(given);
 }
 
-/** Write a value as JSON, with all digits of long integers. @param {unknown} given @returns {string} */
+/** Write a value as JSON, with the exact text of its numbers. @param {unknown} given @returns {string} */
 export function json(given) {
-  if (given instanceof LongInteger) return String(given);
-  if (Array.isArray(given)) return `[${given.map(json).join()}]`;
+  if (given instanceof ExactNumber) return String(given);
+  if (Array.isArray(given)) return `[${exact(given).map(json).join()}]`;
   if (!given || typeof given !== "object") return JSON.stringify(given) ?? "";
-  return `{${Object.entries(given).map(([name, each]) => `${json(name)}:${json(each)}`).join()}}`;
+  return `{${Object.entries(exact(given)).map(([name, each]) => `${json(name)}:${json(each)}`).join()}}`;
 }
 
 /** @param {Record<string, unknown>} [values] */
 export function pairs(values = {}) {
-  return Object.entries(values).map(([name, each]) => `${name}=${value(each)}`).join(", ");
+  return Object.entries(exact(values)).map(([name, each]) => `${name}=${value(each)}`).join(", ");
 }
 
 /** Cut out the middle of a long text, because paths and commands often differ only at their ends. @param {string} text @param {number} count */
@@ -192,13 +209,13 @@ export function some(names = [], count = 3) {
 /** Flatten an item's `matrix` and `foreach` values. @param {Api.ItemPage} item @returns {Record<string, unknown>} */
 export function variables({ values = {} }) {
   const isMap = values.item?.constructor === Object;
-  return { ...values.matrix, ...(isMap ? values.item : "item" in values ? { item: values.item } : {}) };
+  return { ...exact(values.matrix), ...(isMap ? exact(values.item) : "item" in values ? { item: exact(values).item } : {}) };
 }
 
 /** Format a progress report, e.g. `step 40/100, loss=0.31`. @param {Record<string, any>} [report] */
 export function progress({ step, total, ...metrics } = {}) {
   const shown = Object.entries(metrics).slice(0, 3).map(([name, each]) => `${name}=${typeof each === "number" ? rounded(each, 4) : value(each)}`);
-  const position = (typeof step === "number" || step instanceof LongInteger) && `step ${number(/** @type {number} */ (step))}${total ? `/${number(total)}` : ""}`;
+  const position = (typeof step === "number" || step instanceof ExactNumber) && `step ${number(/** @type {number} */ (step))}${total ? `/${number(total)}` : ""}`;
   return [position, ...shown].filter(Boolean).join(", ");
 }
 

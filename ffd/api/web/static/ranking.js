@@ -77,7 +77,7 @@ function settingsTable({ settings, mean_over }) {
   const shown = settings.slice(0, SETTINGS_SHOWN);
   /** @type {import("./widgets.js").Column<Api.Setting>[]} */
   const variables = [...new Set(shown.flatMap((setting) => Object.keys(setting.values)))].map((name) =>
-    [h("span", { class: "verbatim" }, name), (setting) => valueCell(setting.values[name])]);
+    [h("span", { class: "verbatim" }, name), (setting) => valueCell(format.exact(setting.values)[name])]);
   const omitted = (/** @type {Api.Setting} */ setting) => format.countsText(setting.omitted);
   return table(shown, [
     ...variables,

@@ -17,7 +17,7 @@ const MIN_FILLED_SHARE = 0.5; // of the rows, for a default column
 export function valueOf(run, column) {
   const name = nameOf(column);
   if (!column.startsWith("params.")) return run.cells?.[name]?.value;
-  return Object.hasOwn(run.params ?? {}, name) ? run.params?.[name] : undefined;
+  return Object.hasOwn(run.params ?? {}, name) ? format.exact(run.params)[name] : undefined;
 }
 
 /** Return `lr` for `params.lr`. @param {string} column */
@@ -39,7 +39,7 @@ export function differ(runs, read) {
 
 /** Return whether there is a value, other than a list, a map or an artifact. @param {unknown} value */
 function isScalar(value) {
-  return value instanceof format.LongInteger || (value !== undefined && typeof value !== "object");
+  return value instanceof format.ExactNumber || (value !== undefined && typeof value !== "object");
 }
 
 /**

@@ -266,7 +266,7 @@ function overview(data) {
 function resultsCard({ state, results = {}, missing_results = {} }) {
   /** @type {[string, import("./dom.js").Child][]} */
   const rows = [];
-  for (const [name, value] of Object.entries(results)) rows.push([name, h("code", {}, format.value(value))]);
+  for (const [name, value] of Object.entries(format.exact(results))) rows.push([name, h("code", {}, format.value(value))]);
   for (const [name, reason] of Object.entries(missing_results)) rows.push([name, h("span", { class: "muted" }, `missing: ${reason}`)]);
   return state === "succeeded" && rows.length > 0 && card("Results", facts(rows));
 }

@@ -248,7 +248,7 @@ function cutInMiddle(text = "") {
 function runCell(run, reason, labels, shown) {
   /** @param {string | undefined} text */
   const remark = (text, className = "") => text && h("span", { class: `description ${className}`, title: text }, text);
-  const otherParams = Object.entries(run.params ?? {}).filter(([name]) => !shown.includes(`params.${name}`));
+  const otherParams = Object.entries(format.exact(run.params ?? {})).filter(([name]) => !shown.includes(`params.${name}`));
   const paramsText = format.pairs(Object.fromEntries(otherParams)).slice(0, MAX_TEXT_CHARS);
   const texts = [run.description, run.command || paramsText].filter(Boolean);
   const problems = [

@@ -138,7 +138,8 @@ function taskHref(run, task, params) {
 
 /** @param {Subject} subject @param {import("./command.js").Program | undefined} program @param {string[]} trackers */
 function details({ run, task, item }, program, trackers) {
-  const command = program && commandText(program, { params: { ...run.params, ...item?.attempts?.at(-1)?.params }, ...item?.values });
+  const params = { ...format.exact(run.params), ...format.exact(item?.attempts?.at(-1)?.params) };
+  const command = program && commandText(program, { params, ...format.exact(item?.values) });
   const page = item ?? task;
   const { approval } = task;
   const hung = item?.attempts?.filter(({ cause }) => cause?.hang && cause.hang.kind !== "unknown").at(-1);

@@ -140,7 +140,7 @@ export function tagChips({ name, tags = [] }) {
 
 /** Show params or outputs in full, or nothing if there are none. @param {string} title @param {Record<string, unknown>} [values] */
 export function valuesCard(title, values = {}) {
-  const entries = Object.entries(values);
+  const entries = Object.entries(format.exact(values));
   return entries.length > 0 && card(title, facts(entries.map(([name, value]) => [name, h("code", {}, format.value(value))])));
 }
 
