@@ -141,7 +141,9 @@ def test_the_web_interface_signs_in_through_a_proxy_with_a_path_prefix(keycloak,
         client |= {"redirectUris": [*client["redirectUris"], f"{nginx.address}/ui/"], "webOrigins": ["+"]}
         keycloak.admin("PUT", f"/clients/{client['id']}", client)
         (tmp_path / "w.yaml").write_text("{name: shared, tasks: {t: {run: a}}}")
-        submitted = ffd("submit", str(tmp_path / "w.yaml"), "--project=research/llm", f"--address={address}", "-ojson")
+        own_socket = f"--address=unix:{home}/ffd.sock"
+        submitted = ffd("submit", str(tmp_path / "w.yaml"), "--project=research/llm", own_socket, "-ojson")
+        assert submitted.exit_code == 0, submitted.stderr
         fragment = f"#/runs/{json.loads(submitted.stdout)['workflow']}"
         with chromium.running() as browser, chromium.new_page(browser) as page:
             page.clock.install()
