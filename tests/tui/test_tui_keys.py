@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
+from unittest.mock import AsyncMock
 
 import anyio
 import msgspec
@@ -14,7 +15,7 @@ from support.tui.tui_driver import Driver, Open
 
 from ffd.cli.viewing import why
 from ffd.core.overview_pages import RackPage
-from ffd.core.pages import AnswerPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
+from ffd.core.pages import SAVED_STATE, AnswerPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui.screens.frame import Frame
@@ -135,6 +136,18 @@ def test_actions_are_hidden_without_permission(dashboard: Open, client: FakeClie
         assert ("read-only" in screen) == is_readonly
 
     run_steps(dashboard, steps, is_readonly=is_readonly)
+
+
+def test_the_saved_state_offers_no_actions(dashboard: Open, client: FakeClient, monkeypatch) -> None:
+    saved = replace(anyio.run(client.status), lifetime=SAVED_STATE)
+    monkeypatch.setattr(client, "status", AsyncMock(return_value=saved))
+
+    async def steps(driver: Driver) -> None:
+        screen = driver.screen()
+        assert "why" in screen and "cancel" not in screen and "priority" not in screen
+        assert "Cancel" not in await driver.press("x")
+
+    run_steps(dashboard, steps)
 
 
 def test_dashboard_stays_usable_during_an_outage(dashboard: Open, client: FakeClient) -> None:

@@ -323,3 +323,20 @@ def test_a_restart_is_no_failure_and_a_deleted_run_has_no_actions(daemon, page):
     daemon.ffd("rm", run, "--yes")
     page.get_by_text(f"Run {run} does not exist").wait_for()
     assert page.locator("main :is(button, table)").count() == 0
+
+
+def test_a_reader_sees_the_nodes_but_no_action_and_no_other_project(daemon, page):
+    start(daemon, "llm", 8)
+    daemon.ffd("nodes", "cordon", "node-0003", "--why", "RMA 4711")
+
+    def nodes():
+        return json.loads(daemon.ffd("nodes", "-o", "json", token="vision"))
+
+    (busy,) = eventually(lambda: [each["name"] for each in nodes() if each.get("gpu_used_count")], what="the task")
+    page.set_extra_http_headers(READER)
+    page.goto(f"{daemon.url}/ui/#/cluster?tab=nodes")
+    shown = {row[0]: row[2:] for row in cells(page, "node-list")}
+    assert shown == {each["name"]: [f"{each.get('gpu_used_count', 0)}/8 H100", each.get("why", "")] for each in nodes()}
+    page.get_by_role("link", name=busy, exact=True).click()
+    assert cells(page, "holds") == [["other projects", "", "8"]]
+    assert not page.get_by_role("button", name="ordon").count()

@@ -17,7 +17,7 @@ from support.web.web_daemon import request
 
 from ffd.plugins.auth.tokens import digest
 
-pytestmark = [pytest.mark.full, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 SEED = 12345678901234567  # A double rounds it to ...568.
 PARAMS = {"seed": SEED, "lr": 1e-05, "scale": 1.0, "model": "small", "layers": [2**63 - 1, 1.0]}
@@ -34,6 +34,7 @@ def site(tmp_path_factory):
             yield Site(daemon, tmp_path_factory.mktemp("project"))
 
 
+@pytest.mark.full
 def test_a_fresh_daemon_has_no_runs_in_any_order(page, tmp_path):
     with web_daemon.running() as daemon:
         fresh = Site(daemon, tmp_path)
@@ -44,6 +45,7 @@ def test_a_fresh_daemon_has_no_runs_in_any_order(page, tmp_path):
             assert not page.locator(".note, .notice:visible").count()
 
 
+@pytest.mark.full
 def test_the_figures_of_a_run_and_its_task_are_those_of_the_command(site, page):
     script = f'sleep 1; printf "big=%s\\nloss=0.125\\n" {2**63 - 1} > "$FFD_OUTPUT"'
     fit = {"run": script, "resources": {"gpus": 0.25}, "outputs": {"big": "int", "loss": "float"}}
@@ -92,6 +94,71 @@ def test_the_figures_of_a_run_and_its_task_are_those_of_the_command(site, page):
     assert float(took.removesuffix("s")) == pytest.approx(seconds, abs=0.051 if seconds < 10 else 1)
 
 
+def test_floats_are_shown_as_the_task_gets_them(site, page):
+    script = "echo ${{ params.scale }} ${{ params.big }} ${{ matrix.c }} ${{ item }}"
+    params = {"scale": 1.0, "big": 1e16, "count": 1, "layers": [1.0, {"p": 2.0}]}
+    fit = {"run": script, "matrix": {"c": [10.0]}, "foreach": [3.0]}
+    score = {"run": 'echo loss=2 > "$FFD_OUTPUT"', "outputs": {"loss": "float"}}
+    results = {"loss": "${{ tasks.score.outputs.loss }}"}
+    site.run({"name": "floats", "params": params, "tasks": {"fit": fit, "score": score}, "outputs": results})
+    texts = {"scale": "1.0", "big": "1e16", "count": "1", "layers": '[1.0,{"p":2.0}]'}
+    site.open(page, "runs/floats")
+    assert (facts(page, "Params"), facts(page, "Results")) == (texts, {"loss": "2.0"})
+    site.open(page, "runs/floats/tasks/fit?item=0&tab=details")
+    assert page.locator("dd pre").inner_text() == "echo " + site.ffd("logs", "floats/fit[0]").stdout.strip()
+    assert facts(page, "Values") == {"c": "10.0", "item": "3.0"}
+    site.open(page, "runs?name=floats&column=params.scale")
+    assert page.locator("td .value").inner_text() == "1.0"
+    assert "big=1e16" in page.locator(".runs").inner_text()
+
+
+@pytest.mark.full
+def test_the_curves_and_the_timeline_of_a_run_are_those_of_the_command(site, page):
+    metrics = {"regex": r"step (?P<step>\d+) loss (?P<loss>\S+)"}
+    script = "for step in 1 2 3 4; do echo step $step loss $BASE.$step; sleep 0.2; done"
+    tasks = {
+        "warm": {"run": script, "metrics": metrics, "env": {"BASE": "7"}},
+        "fit": {"run": script + "; exit 3", "metrics": metrics, "env": {"BASE": "2"}, "needs": ["warm"], "retry": 0},
+    }
+    site.run({"name": "plotted", "tasks": tasks})
+    series = site.json("metrics", "plotted")
+    site.open(page, "runs/plotted?tab=curves")
+    page.locator(".chart[data-points='8'] .plot").focus()
+    shown = set()
+    for key in ["ArrowLeft"] * 25 + ["ArrowRight"] * 50:
+        page.keyboard.press(key)
+        shown.update(page.locator(".tooltip div:has(b)").all_text_contents())
+    points = [(each["task"], *point) for each in series for point in zip(each["steps"], each["values"], strict=True)]
+    assert shown == {f"{value} step {step} · {task}" for task, step, value in points}
+
+    described = {task["name"]: task for task in site.json("describe", "plotted")["tasks"]}
+    first_ms = described["warm"]["opened_at_ms"]
+    span_ms = described["fit"]["ended_at_ms"] - first_ms
+    site.open(page, "runs/plotted?tab=timeline")
+    rows = page.locator(".timeline .row[data-key]")
+    rows.first.wait_for()
+    for row, task in zip(rows.all(), described.values(), strict=True):
+        started_ms, ended_ms = task["first_attempt_at_ms"] or task["started_at_ms"], task["ended_at_ms"]
+        bar = row.locator("i").last
+        assert row.get_attribute("data-key").strip() == task["name"]
+        assert bar.get_attribute("title").startswith(task["state"])
+        percents = bar.evaluate("bar => [bar.style.left, bar.style.width].map(parseFloat)")
+        expected = [100 * (started_ms - first_ms) / span_ms, 100 * (ended_ms - started_ms) / span_ms]
+        assert percents == pytest.approx(expected, abs=0.01)
+
+
+@pytest.mark.full
+def test_a_shell_offers_no_repeat(site, page):
+    name = site.ffd("shell", "--no-code", "--detach").stdout.strip()
+    try:
+        site.open(page, f"runs/{name}")
+        page.get_by_role("button", name="Cancel run").wait_for()
+        assert not page.get_by_role("button", name="New run from this").count()
+    finally:
+        site.ffd("cancel", name)
+
+
+@pytest.mark.full
 def test_a_fraction_of_a_gpu_is_listed_as_the_command_lists_it(site, page):
     site.submit({"name": "part", "tasks": {"t": {"run": "sleep 600", "resources": {"gpus": 0.25}}}})
     try:
@@ -114,6 +181,7 @@ def test_a_fraction_of_a_gpu_is_listed_as_the_command_lists_it(site, page):
     assert memory_bytes == pytest.approx(use["overall"]["memory_bytes"], rel=0.05)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("objectives", "note"),
     [
@@ -135,6 +203,7 @@ def test_a_sorted_list_has_the_order_and_the_notes_of_the_command(site, page, ob
     look(page, "sorted")
 
 
+@pytest.mark.full
 def test_items_with_64_bit_values_are_shown_and_sorted_exactly(site, page):
     seeds = [-SEED, SEED + 2, -SEED - 1, SEED + 1, -SEED - 2]
     site.run({"name": "seeds", "tasks": {"t": {"run": "true", "matrix": {"seed": seeds}}}})
@@ -147,12 +216,16 @@ def test_items_with_64_bit_values_are_shown_and_sorted_exactly(site, page):
 def test_each_download_has_the_bytes_or_the_refusal_of_the_command(site, page, tmp_path):
     script = (
         'cd "$FFD_RUN_DIR"; mkdir kept edited emptied; head -c 9000000 /dev/urandom > kept/model.bin; : > kept/empty\n'
+        "cp kept/model.bin large_edited\n"
         f"echo after > kept/z; echo first | tee edited/model.bin emptied/model.bin file {site.directory}/outside"
     )
     artifacts = {name: {"path": f"$FFD_RUN_DIR/{name}"} for name in ("kept", "edited", "emptied", "file")}
+    artifacts["large_edited"] = {"path": "$FFD_RUN_DIR/large_edited"}
     artifacts |= {f"stored_{name}": artifacts[name] | {"store": True} for name in ("kept", "edited", "file")}
     artifacts["outside"] = {"path": f"{site.directory}/outside"}
-    later = 'cd "$FFD_RUN_DIR"; echo later | tee edited/model.bin file; : > emptied/model.bin; touch kept/z'
+    later = (
+        'cd "$FFD_RUN_DIR"; echo later | tee edited/model.bin file >> large_edited; : > emptied/model.bin; touch kept/z'
+    )
     tasks = {"fit": {"run": script, "artifacts": artifacts}, "edit": {"needs": ["fit"], "run": later}}
     site.run({"name": "files", "tasks": tasks})
 
@@ -173,11 +246,12 @@ def test_each_download_has_the_bytes_or_the_refusal_of_the_command(site, page, t
         if done.returncode:
             refused.append(name)
             message = done.stderr.splitlines()[0].removeprefix("error: ")
-            if name == "outside":
-                assert not row.get_by_role("button").count()
-            else:
+            if name == "large_edited":  # The daemon reads a large artifact only after a click.
                 click(row, "Download")
-            page.get_by_text(message).wait_for()
+                row.get_by_text(message).wait_for()
+                page.reload()
+            row.get_by_text(message).wait_for()
+            assert not row.get_by_role("button").count()
         elif (tmp_path / name).is_file():
             assert download(row) == (tmp_path / name).read_bytes()
         else:
@@ -188,9 +262,34 @@ def test_each_download_has_the_bytes_or_the_refusal_of_the_command(site, page, t
                 file_row = page.locator("dialog tr", has=page.get_by_text(file.name, exact=True))
                 assert download(file_row) == file.read_bytes()
             click(page, "Close")
-    assert sorted(refused) == ["edited", "emptied", "file", "outside"]
+    assert sorted(refused) == ["edited", "emptied", "file", "large_edited", "outside"]
 
 
+@pytest.mark.full
+def test_a_long_check_outlasts_a_proxy_and_a_huge_file_offers_no_download(site, page):
+    script = 'cd "$FFD_RUN_DIR"; truncate -s 5M model huge'
+    artifacts = {name: {"path": f"$FFD_RUN_DIR/{name}"} for name in ("model", "huge")}
+    site.run({"name": "slow", "tasks": {"t": {"run": script, "artifacts": artifacts}}})
+    (huge,) = (each["uri"] for each in site.json("artifact", "ls", "slow") if each["name"] == "huge")
+    os.truncate(huge, 3 << 30)
+    page.clock.install()
+    site.open(page, "runs/slow?tab=artifacts")
+    page.get_by_text("huge is larger than 2 GiB; use ffd artifact get").wait_for()
+    waits_ms = [60_000, 60_000]
+
+    def time_out(route):
+        if not waits_ms or "prefer" in route.request.headers:
+            return route.continue_()
+        page.clock.fast_forward(waits_ms.pop())
+        return route.fulfill(status=504)
+
+    page.route("**/artifact/files?*", time_out)
+    with page.expect_download() as started:
+        click(page, "Download")
+    assert Path(started.value.path()).stat().st_size == 5 << 20 and not waits_ms
+
+
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("origin", ["run", "schedule"])
 def test_a_form_shows_and_reads_values_as_the_command_does(site, page, origin):
     document = {"name": origin, "params": PARAMS, "tasks": {"t": {"run": "true"}}}
@@ -222,6 +321,7 @@ def test_a_form_shows_and_reads_values_as_the_command_does(site, page, origin):
     assert by_page == by_command and str(SEED + 1) in by_page
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options", [["--code", "."], ["--no-code"]], ids=["snapshot", "in-place"])
 def test_a_one_line_job_is_repeated_with_its_terminals_variables_or_not_at_all(site, page, options):
     name = options[0].strip("-")
@@ -271,6 +371,7 @@ def test_a_one_line_job_is_repeated_with_its_terminals_variables_or_not_at_all(s
     assert output(3).endswith("saw mine 2\n")
 
 
+@pytest.mark.full
 def test_every_path_to_a_log_opens_the_rank_that_failed(site, page):
     go = site.directory / "go"
     script = (
@@ -306,6 +407,7 @@ def test_every_path_to_a_log_opens_the_rank_that_failed(site, page):
     wait_for_rank(2)
 
 
+@pytest.mark.full
 def test_the_menu_marks_the_rank_whose_error_made_another_lose_its_connection(site, page):
     script = (
         'case $FFD_RANK in 2) printf "Traceback (most recent call last):\\nValueError: bad shape\\n"; touch raised; '
@@ -320,6 +422,7 @@ def test_the_menu_marks_the_rank_whose_error_made_another_lose_its_connection(si
     assert page.locator("select[name=rank] option:checked").inner_text().startswith("2, failed")
 
 
+@pytest.mark.full
 def test_notify_me_opens_with_the_earlier_choice(page, tmp_path):
     with mail_server(tmp_path) as mailbox, web_daemon.running({"export": {"sinks": [mailbox.sink()]}}) as daemon:
         document = web_daemon.WAITS | {"labels": {"ffd-notify": "end"}}

@@ -6,6 +6,7 @@ import gzip
 import json
 import socket
 from contextlib import contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import anyio.from_thread
@@ -17,6 +18,7 @@ from support.web.web_daemon import WAITS, request
 
 from ffd.api.web.site import CONTENT_TYPES, STATIC_DIR, Site
 from ffd.cli.main import main
+from ffd.cli.session import variables_for
 from ffd.cli.viewing import web_proxy as proxy_module
 from ffd.daemon.series.curves import Curve
 from ffd.errors import Refusal
@@ -161,9 +163,9 @@ def test_a_range_of_steps_keeps_its_points_and_gaps():
 
 
 @contextmanager
-def local_proxy(address, token=""):
+def local_proxy(address, token="", variables=dict):
     """Yield the proxy of `ffd web` and its port."""
-    proxy = proxy_module.LocalProxy(address, token)
+    proxy = proxy_module.LocalProxy(address, token, variables)
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         anyio.from_thread.start_blocking_portal() as portal,
@@ -206,6 +208,31 @@ def test_the_local_proxy_uses_the_configured_token_and_reports_failures(daemon):
     with local_proxy(f"grpc://127.0.0.1:{free_ports(1)[0]}") as (proxy, port):
         assert whoami(port, proxy.key).status == 503
         assert request(port, "/ui/").body.endswith(b"cannot be reached. Reload this page when it is back.")
+
+
+@pytest.mark.safety
+def test_only_the_users_own_daemon_gets_the_variables_of_ffd_web(daemon, monkeypatch):
+    sent = []
+    send = proxy_module.LocalProxy._send
+
+    async def record(proxy, method, path, headers, body):
+        sent.append(b"mine" in body)
+        return await send(proxy, method, path, headers, body)
+
+    def sends_variables(address, token=""):
+        config = SimpleNamespace(address=SimpleNamespace(text=address), token=SimpleNamespace(text=token), chosen=True)
+        sent.clear()
+        with local_proxy(address, token, partial(variables_for, config)) as (proxy, port):
+            bodies = {"/9999:retry": {}, "": {"from_run": "9999"}, "/9999:cancel": {}, "?plain": {"source": "x"}}
+            for path, body in bodies.items():
+                request(port, f"/api/v1/workflows{path}", "POST", body, Authorization=f"Bearer ffd-web.{proxy.key}")
+        return sent
+
+    monkeypatch.setenv("TAG", "mine")
+    monkeypatch.setattr(proxy_module.LocalProxy, "_send", record)
+    assert sends_variables(daemon.socket) == [True, True, False, False]
+    assert sends_variables(daemon.socket, "writer") == [False] * 4
+    assert sends_variables(f"grpc://127.0.0.1:{daemon.port}") == [False] * 4
 
 
 @pytest.mark.parametrize("query", ["since=7", "since=soon", "since=7d&since_at_ms=5"])
