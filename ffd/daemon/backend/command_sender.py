@@ -1,4 +1,11 @@
-"""Send commands to the core, after adding the stored data that they need."""
+"""Send commands to the core, after adding the stored data that they need.
+
+`CommandSender.ask` is the entry point for every command. The core does no I/O and has only unfinished workflows in
+memory. So a command that changes a finished workflow must carry that workflow's rows, and a submission, retry or
+restart first passes the checks of users' files (`daemon.checks`).
+
+An *attachment* is a function that builds records, such as an audit entry, to store in the command's commit.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 `variable_sources` chooses the variables, `variable_files` keeps them, and `variable_warnings` words the differences.
 The values may be secret, so they never reach the core, the store, a log or a response.
+
+`ask` saves the variables at a submission or retry, `add_to` adds them to each launch, and `forget` deletes them when
+the run ends. A *lasting* daemon runs until it is stopped. If a temporary daemon continues its unfinished runs, those
+are *left behind*.
 """
 
 from __future__ import annotations
