@@ -84,7 +84,7 @@ async def task_client(transport: type[link.Wire], address: str, deadline_s: floa
 async def wrapper_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
     with patch.dict(os.environ, task_env(address)), patch("ffd.sdk.blob_store.client.SILENCE_S", deadline_s):
         client = DaemonLink()
-        client.retries.patience_s = deadline_s  # a real wrapper waits forever
+        client._retries.patience_s = deadline_s  # a real wrapper waits forever
         yield lambda: asyncio.to_thread(client.post, "outputs", {"outputs": {"loss": 0.5}})
 
 
