@@ -1,8 +1,11 @@
-"""Serve an artifact that is not stored only while it has the checksum that its task recorded.
+"""Refuse the download of an artifact whose files have changed since its task recorded their checksum.
+
+This concerns artifacts without `store: true`, which stay in the run's directory (see `artifact_files`). A route gets an
+`ArtifactCheck` from `ArtifactChecks.of`. It calls `entries` to list the files, or `before_read` and then `read`.
 
 A directory has one checksum for all of its files, so the first request reads the whole artifact. The daemon then
-remembers each file's `Stamp`, and reads a file again only if that changes. A request that is interrupted leaves its
-progress to the next one.
+remembers each file's `Stamp`, which identifies its version, and reads a file again only if that changes. A request that
+is interrupted leaves its progress to the next one.
 """
 
 from __future__ import annotations
