@@ -219,6 +219,9 @@ class Access(RequestContext, frozen=True):
         size = page_size(limit, self.limits)
         return await self.engine.tasks(await self.locate(ref, project), check_name(after, "after", self.limits), size)
 
+    async def named_task(self, ref: str, project: str, name: str) -> list[TaskPage]:
+        return await self.engine.named_task(await self.locate(ref, project), check_name(name, "name", self.limits))
+
     async def items(
         self, ref: str, project: str, task: str, after: int, limit: int, history: bool = False, state: str = ""
     ) -> list[ItemPage]:

@@ -345,6 +345,10 @@ class Engine(Protocol):
         """List a workflow's tasks in definition order, starting after the task named `after`."""
         ...
 
+    async def named_task(self, workflow: int, name: str) -> list[TaskPage]:
+        """Return the entry of `tasks` that has this name, or an empty list."""
+        ...
+
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False, state: str = ""
     ) -> list[ItemPage]:

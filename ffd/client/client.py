@@ -443,6 +443,12 @@ class Client(
             more = reply.more
         return pages
 
+    async def task(self, ref: str, name: str) -> TaskPage | None:
+        """Return a workflow's task with this name, or None if it has none or the daemon is older than 0.12."""
+        request = pb.TasksRequest(ref=ref, project=self._project, name=name, limit=1)
+        reply = await self._call_workflows("Tasks", request)
+        return next((from_proto(TaskPage, page) for page in reply.tasks if page.name == name), None)
+
     async def all_tasks(self, ref: str) -> AsyncIterator[TaskPage]:
         """Iterate over all tasks of a workflow, fetching pages as needed."""
         after = ""

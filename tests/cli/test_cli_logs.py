@@ -233,6 +233,12 @@ def test_tail_keeps_one_state_of_a_nested_bar(ffd: Ffd, network: Network, depth:
     assert ffd("logs", "w.1", "--tail", str(2 + depth)).stdout.split() == ["loss", "1", "epoch", "0", "batch", "499"]
 
 
+def test_one_task_s_log_needs_no_list_of_tasks(ffd: Ffd, gang: Network) -> None:
+    gang.logs = [lines("train", b"x\n")]
+    assert ffd("logs", "-f", "w.1/train").stdout == "train#1:0 | x\n"
+    assert not gang.calls_to("all_tasks")
+
+
 @pytest.mark.parametrize("pattern", ["(", "a{99999999999}", "(" * 5_000], ids=["open", "huge", "deep"])
 def test_an_invalid_pattern_is_refused(ffd: Ffd, pattern: str) -> None:
     assert "is not a valid regular expression" in ffd("logs", "w.1", "--grep", pattern).stderr

@@ -91,3 +91,13 @@ async def test_one_item_and_the_last_events_decode_little_of_a_large_run(tmp_pat
         assert len(decoded) <= 1
         await engine.raw_past_events(1, "0.0", 10_000)
         assert sum(decoded) > 2_000
+
+
+@run
+async def test_a_task_is_found_by_its_name():
+    async with World().daemon() as daemon:
+        workflow = (await submit(daemon, task("b"), task("a"), task("c"))).workflow
+        await ended(daemon, workflow)
+        for page in await daemon.engine.tasks(workflow):
+            assert await daemon.engine.named_task(workflow, page.name) == [page]
+        assert await daemon.engine.named_task(workflow, "d") == []

@@ -107,6 +107,8 @@ class Workflows(workflows_grpc.WorkflowsBase):
 
     @unary("tasks")
     async def Tasks(self, access: Access, request: pb.TasksRequest) -> pb.TasksReply:
+        if request.name:
+            return pb.TasksReply(tasks=to_protos(await access.named_task(request.ref, request.project, request.name)))
         pages = await access.tasks(request.ref, request.project, request.after, request.limit)
         tasks, more = to_protos_within(pages, access.limits.reply_bytes)
         return pb.TasksReply(tasks=tasks, more=more or is_truncated(request.limit, len(pages), access.limits))

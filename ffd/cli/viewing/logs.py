@@ -185,22 +185,28 @@ def logs(
             query = await _first_fail(query)
         elif selected_ranks:
             query = query._replace(ranks=selected_ranks)
-        tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
+        tasks = await _selected_tasks(client, query.target)
         if role:
             query = await _within_role(query, tasks, role)
         await _use_size_of_attempt(query, tasks)
         printer = Printer(tasks, query.is_single_stream(tasks), grep, is_clean=tail is not None)
         await _print_logs(query, printer, tail, follow)
         if follow:
-            tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
+            tasks = await _selected_tasks(client, query.target)
         await _report_unwritten(query, tasks, printer)
         if "missing" in printer.losses:
             hint = "unless the log disk was full, ask the operator to run `ffd fsck`, and restore the settings or logs"
             raise Refusal("the output is incomplete, because part of a log is missing", code="conflict", hint=hint)
         if not printer.seen and not printer.losses and grep is None and tail != 0:
-            await _explain_no_output(client, tasks, target, has_period=bool(since_at_ms or until_at_ms))
+            await _explain_no_output(client, target, has_period=bool(since_at_ms or until_at_ms))
 
     session.read(work)
+
+
+async def _selected_tasks(client: Client, target: refs.Target) -> dict[str, TaskPage]:
+    if target.task and (page := await client.task(target.workflow, target.task)):
+        return {page.name: page}
+    return {page.name: page async for page in client.all_tasks(target.workflow)}
 
 
 async def _print_logs(query: Query, printer: Printer, tail: int | None, follow: bool) -> None:
@@ -254,9 +260,8 @@ async def _report_unwritten(query: Query, tasks: Mapping[str, TaskPage], printer
         terminal.say(terminal.cell(f"-- {report} --"))
 
 
-async def _explain_no_output(
-    client: Client, tasks: Mapping[str, TaskPage], target: refs.Target, has_period: bool
-) -> None:
+async def _explain_no_output(client: Client, target: refs.Target, has_period: bool) -> None:
+    tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
     origin = await _cache_origin(client, tasks, target)
     if subworkflow_hint := formatting.subworkflow_hint(target.task, tasks, target.item):
         terminal.say(terminal.cell(f"-- no output: {subworkflow_hint} --"))

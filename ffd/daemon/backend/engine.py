@@ -66,7 +66,7 @@ from ffd.daemon.backend.gauges import register_gauges
 from ffd.daemon.backend.gpu_gauges import GpuGauges
 from ffd.daemon.backend.idle_report import idle_report
 from ffd.daemon.backend.listing import list_pages, list_unfinished
-from ffd.daemon.backend.live_use import with_use
+from ffd.daemon.backend.live_use import with_obstacles, with_use
 from ffd.daemon.backend.removal import RemovalReport
 from ffd.daemon.backend.snapshot_changes import SnapshotChanges
 from ffd.daemon.backend.snapshots import read_snapshot
@@ -327,16 +327,12 @@ class DaemonEngine(TaskCalls, TenantReads):
             lambda state: workflows.task_pages(state, workflow, after, limit, now_ms()),
             may_be_none=True,
         )
-        pages = with_use(self.require_leader(), workflow, pages, now_ms())
-        if not any(page.state == "launching" for page in pages):
-            return pages
-        reasons = {attempt.task: reason for attempt, reason in self.require_leader().obstacles(workflow).items()}
-        return [
-            msgspec.structs.replace(page, reason=f"cannot start yet: {reasons[page.name]}")
-            if page.state == "launching" and page.name in reasons
-            else page
-            for page in pages
-        ]
+        term = self.require_leader()
+        return with_obstacles(term, workflow, with_use(term, workflow, pages, now_ms()))
+
+    async def named_task(self, workflow: int, name: str) -> list[TaskPage]:
+        after = await self.require_leader().reads.task_before(workflow, name)
+        return [] if after is None else await self.tasks(workflow, after, 1)
 
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False, state: str = ""

@@ -1,6 +1,7 @@
 """Add the measured *use* of running attempts, such as GPU utilization and memory, to the pages of tasks and items.
 
 These measurements exist only in the leader's memory. `ffd.views` adds the stored use of attempts that have ended.
+The reasons why attempts cannot start are also only in memory, and are added here.
 """
 
 from __future__ import annotations
@@ -16,6 +17,19 @@ from ffd.daemon.loaded_term import LoadedTerm
 from ffd.views.measured_use import use_pages
 
 P = TypeVar("P", TaskPage, ItemPage)
+
+
+def with_obstacles(term: LoadedTerm, workflow: int, pages: list[TaskPage]) -> list[TaskPage]:
+    """Return the pages with the reason for which each launching task cannot start yet."""
+    if not any(page.state == "launching" for page in pages):
+        return pages
+    reasons = {attempt.task: reason for attempt, reason in term.obstacles(workflow).items()}
+    return [
+        replace(page, reason=f"cannot start yet: {reasons[page.name]}")
+        if page.state == "launching" and page.name in reasons
+        else page
+        for page in pages
+    ]
 
 
 def with_use(term: LoadedTerm, workflow: int, pages: list[P], now_ms: int, *, by_rank: bool = False) -> list[P]:

@@ -147,6 +147,18 @@ class Reads:
 
         return await self.read(workflow, checked)
 
+    async def task_before(self, workflow: int, name: str) -> str | None:
+        """Return the task that precedes `name` in lists, "" for the first, or None if there is no such task."""
+
+        def view(state: State) -> str | None:
+            dag = state.workflows[workflow].dag
+            if name not in dag.vertices:
+                return None
+            position = dag.position(name)
+            return dag.file_order[position - 1] if position else ""
+
+        return await self.read(workflow, view)
+
     async def item_logs(self, workflow: int, task: str, item: int, token: str) -> ItemLogs:
         """Do the work of `Engine.item_logs`. `token` is the current position in the event log."""
         logs = await self.read_task(workflow, task, lambda state: item_logs(state, workflow, task, item, token))

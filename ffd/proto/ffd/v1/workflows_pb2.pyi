@@ -293,16 +293,18 @@ class ListReply(_message.Message):
     def __init__(self, workflows: _Optional[_Iterable[_Union[_pages_pb2.WorkflowPage, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class TasksRequest(_message.Message):
-    __slots__ = ("ref", "project", "after", "limit")
+    __slots__ = ("ref", "project", "after", "limit", "name")
     REF_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
     ref: str
     project: str
     after: str
     limit: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    name: str
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class TasksReply(_message.Message):
     __slots__ = ("tasks", "more")
