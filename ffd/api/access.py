@@ -1,7 +1,8 @@
-"""Project-level access control (tenant isolation) for the gRPC and HTTP APIs.
+"""`Access`, through which gRPC and HTTP handlers read and change workflows and nodes on behalf of one caller.
 
 A caller can see only the workflows in its own projects. Other workflows appear not to exist, even in error messages.
-`request_context` checks the caller's role in a project and audits changes.
+`ServerContext.access` creates an `Access` for each request. Its base class, in `auth.request_context`, checks the
+caller's role in a project and audits changes.
 """
 
 from __future__ import annotations

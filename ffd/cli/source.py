@@ -18,7 +18,7 @@ import click
 from ffd._portable.subworkflow_files import used_files
 from ffd._portable.user_files import read_limited, read_stream
 from ffd.cli import exit_codes
-from ffd.core import text as core_text
+from ffd.core.text import counted
 from ffd.display import terminal
 from ffd.errors import Refusal
 
@@ -175,11 +175,3 @@ def render_diagnostics(source: Source, faults: Iterable[Fault]) -> list[str]:
                 texts[file] = Path(file).read_bytes()
     lines = {file: source_lines(text) for file, text in texts.items()}
     return [render(error, lines[error.file], source.filename) for error in faults]
-
-
-def counted(count: int, what: str) -> str:
-    """Format a count with its noun, e.g. `2 tasks`.
-
-    This wraps `ffd.core.text.counted` so that existing callers can still pass the noun as `what=`.
-    """
-    return core_text.counted(count, what)

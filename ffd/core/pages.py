@@ -946,5 +946,5 @@ class DaemonPage(Page, frozen=True, kw_only=True):
     cleanup: str = ""  # says why expired data is not being deleted or archived
     public_url: str = ""  # the URL under which browsers find the web interface, if one is configured
     python: str = ""  # the python3 on the PATH that local and Slurm tasks inherit
-    lifetime: str = ""  # lasting, temporary or maintenance; also background in version 0.5, and empty before
+    lifetime: str = ""  # lasting, temporary or maintenance
     warnings: tuple[str, ...] = ()  # what the operator should attend to, although the daemon still works

@@ -218,19 +218,6 @@ def test_a_run_needs_no_standard_stream(machine, redirection):
     assert (machine.work / "done").exists()
 
 
-def test_work_that_version_0_5_hands_over_after_an_upgrade_finishes(machine):
-    detach(start_chain(machine, "a"))
-    state_dir = str(machine.state)
-    address = json.loads((machine.state / "temporary.json").read_text())["address"]
-    machine.ffd("daemon", "stop")
-    eventually(lambda: not machine.daemons())
-    request = {"background": {"state_dir": state_dir, "address": address, "runtime": "local", "containers": False}}
-    command = sys.executable, "-m", "ffd.cli.lifecycle.daemon_process", json.dumps(request)
-    answer = subprocess.run(command, env=machine.env, stdout=subprocess.PIPE, check=True).stdout
-    assert json.loads(answer)["address"] == address
-    assert_finishes(machine, "a")
-
-
 def test_a_change_is_refused_while_another_runtime_has_tasks(machine):
     machine.ffd("daemon", "start", "--runtime", "virtual", "--pretend", "1x1:H100")
     machine.ffd("submit", "-", input="name: a\ntasks: {t: {run: x, env: {VIRTUAL_DURATION: 1h}}}")

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ffd.plugins.ports import Permission
 
 PERMISSIONS = ("read", "write", "operate", "admin", "exec")
-LIFETIMES = {"temporary": "temporary; exits when it is idle", "background": "background; exits when it is idle"}
+LIFETIMES = {"temporary": "temporary; exits when it is idle"}
 
 
 class _DaemonGroup(click.Group):

@@ -82,24 +82,10 @@ def _run_lasting(config: str | None, flags: dict[str, Any], owner: Owner) -> Non
     anyio.run(lasting.run, settings, owner.report_ready)
 
 
-def _continue_for_version_0_5(options: dict[str, Any]) -> None:
-    """Start a temporary daemon for the work that a process of version 0.5 hands over after an upgrade in place.
-
-    That process reads one line from a pipe.
-    """
-    from ffd.cli.lifecycle import spawn
-
-    with spawn.Temporary(**options, is_saved=True).start() as process:
-        print(json.dumps(process.wait_until_ready()))
-
-
 def main(request: dict[str, Any]) -> None:
     gc.set_threshold(IMPORT_GC_THRESHOLD)
     blas_threads.limit_on_import()
-    if "background" in request:
-        _continue_for_version_0_5(request["background"])
-    else:
-        sys.exit(serve(request))
+    sys.exit(serve(request))
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ def follows_retry(session: Session, pretend: str, containers: bool, wait: bool) 
         status = session.daemon_status()
         if status is None:
             return embedded.has_state(session.config)
-        is_temporary = status.lifetime in spawn.TEMPORARY_LIFETIMES
+        is_temporary = status.lifetime == "temporary"
     if pretend:
         raise pretend_usage_error(session.config)
     if containers and not is_temporary:

@@ -31,7 +31,6 @@ LOG_BYTES = 10 << 20  # a larger log is renamed when the next daemon starts
 STOPPED_FILE = "temporary.stopped"  # touched when a temporary daemon is asked to stop
 ANSWER_TIMEOUT_S = 120
 TITLE = b"ffd temporary daemon"
-TEMPORARY_LIFETIMES = ("temporary", "background")  # Only version 0.5 reports the second.
 
 
 class MayRestartJobs(Refusal):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ffd.cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd.display import terminal
 
 if TYPE_CHECKING:
@@ -26,7 +25,7 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
     if not result.unfit:
         return False
     status = await client.status()
-    if status.runtime != "local" or status.lifetime not in TEMPORARY_LIFETIMES:
+    if status.runtime != "local" or status.lifetime != "temporary":
         return False
     has_gpus = any(node.gpu_count or node.mig for node in await client.nodes())
     if not has_gpus and await _may_find_gpus():

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd.cli import exit_codes, output, refs
-from ffd.cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.display import terminal
 from ffd.display.notices import FAILING, delivery_text, kinds_text, wish_text
@@ -90,7 +89,7 @@ async def _request(
     try:
         return await client.notify(ref, mine=mine, on=on, project=project)
     except Refusal as refusal:
-        if refusal.code == "conflict" and not refusal.field and (await client.status()).lifetime in TEMPORARY_LIFETIMES:
+        if refusal.code == "conflict" and not refusal.field and (await client.status()).lifetime == "temporary":
             raise Refusal("a temporary daemon sends no notices", code="conflict", hint=LASTING_HINT) from None
         raise
 

@@ -114,7 +114,7 @@ async def _wait_until_paused(client: Client, done: Restarted, ref: str) -> list[
 async def _resume_command(client: Client, session: Session, handle: str) -> str:
     """Return the shell command that resumes a paused run. A temporary daemon exits during the pause, so start one."""
     resume = f"{session.program()} resume {handle}"
-    if (await client.status()).lifetime not in spawn.TEMPORARY_LIFETIMES:
+    if (await client.status()).lifetime != "temporary":
         return resume
     if spawn.last_temporary(session.config.state.text) is None:
         return resume  # The daemon simulates nodes. It stays as long as its `ffd run`, and cannot be replaced.

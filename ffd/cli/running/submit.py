@@ -17,7 +17,6 @@ import click
 from ffd.cli import exit_codes, output, refs
 from ffd.cli.hints import complete
 from ffd.cli.lifecycle.runner import Run
-from ffd.cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd.cli.running.one_line.options import OneLineCommand, job_options
 from ffd.cli.running.progress import progress_option
 from ffd.cli.running.python_check import python_warnings
@@ -331,7 +330,7 @@ def _has_lasting_daemon(session: Session) -> bool:
     if session.config.chosen:
         return True
     status = session.daemon_status()
-    return status is not None and status.lifetime not in TEMPORARY_LIFETIMES
+    return status is not None and status.lifetime != "temporary"
 
 
 class _Batch:

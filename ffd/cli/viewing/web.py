@@ -79,7 +79,7 @@ async def _serve(config: Config, page: tuple[str, str, int], port: int, may_open
     with listener:
         async with proxy.serving(listener):
             if not await proxy.has_pages():
-                hint = "it needs version 0.3 or newer, and daemon.web = true"
+                hint = "it needs daemon.web = true"
                 raise Refusal("this daemon does not serve the web interface", code="unsupported", hint=hint)
             base_url = f"http://{HOST}:{listener.getsockname()[1]}"
             output.write(page_url(base_url, *page, key=proxy.key) + "\n")
