@@ -6,6 +6,12 @@ from the `LogStore` and then waits for more. Each replica's bytes arrive in orde
 instance (item). Logs that are being followed are interleaved. The others are sent one after another, in the order in
 which their attempts started, and then by rank.
 
+`read` returns one chunk. `follow` streams in three stages:
+
+1. `_Follower._discover` finds attempts, and adds each replica's log to the *backlog*.
+2. Several `_Follower._reader` tasks take logs from the backlog, and put their lines in a buffer.
+3. `_batches` empties the buffer for the client, and advances the cursor.
+
 A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
 
@@ -40,7 +46,7 @@ FROM_THE_BEGINNING = "0.0"
 OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
 COLD_NOTICE = b"[ffd] this log was moved to a cold store; start a daemon with the same [cold_logs] and [archive]\n"
 WAITING = "waiting"  # the `dropped_reason` of output that is only delayed
-# A long log that has its turn is read in this many chunks at once. Larger messages cost more in page faults.
+# A long log that is sent in order is read this many chunks at once. Larger messages cost more in page faults.
 BATCH_CHUNKS_COUNT = 8
 IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
@@ -425,6 +431,11 @@ class _Follower:
     # --------------------------------------------------------------------------------------------------- reading
 
     async def _reader(self) -> None:
+        """Send logs from the backlog until it is empty.
+
+        Logs that are sent in order form a chain: each waits for its `turn`, which is the previous log's `sent` event.
+        A log that is being followed has no turn. Every log also waits for its item's previous attempt.
+        """
         while self._backlog:
             reading, rank = self._backlog.popleft()
             turn, sent = None, anyio.Event()
@@ -516,7 +527,11 @@ class _Follower:
         return _waiting_notice(reading.attempt, rank, self._cursor.offset(reading.attempt, rank) or 0, obstacle)
 
     async def _lost_log(self, reading: _AttemptProgress, rank: int, offset: int) -> LogLines | None:
-        """Return the gap that stands for a log of which this daemon finds nothing, or None if the log is empty."""
+        """Return a report of dropped output for a log that reads as empty because it was lost, or else None.
+
+        A replica that never ran has no log either. So a loss of unknown size counts only if the replica is known to
+        have run. In an unclear case (`is_doubtful`), the workflow's events decide.
+        """
         attempt = reading.attempt
         loss = await _loss_of(self._engine, attempt, rank) if reading.exited else None
         if loss is None or (size := _dropped_bytes(loss, offset)) is None:

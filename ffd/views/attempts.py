@@ -6,6 +6,9 @@ from the event log, which the caller reads in batches:
     histories = Histories("train", range(0, 100))
     for entry in entries: histories.note(entry.at_ms, entry.events)
     histories.added_to(page)  # the item's page, including its attempts
+
+A reader of logs needs only each attempt's number, size and whether it has ended. In simple cases, `item_logs` finds
+these in the item's row, without the event log.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ class ItemLogs(NamedTuple):
 def item_logs(state: State, workflow: int, task: str, item: int, token: str) -> ItemLogs:
     """Find the attempts of an item in its row. An `item` of -1 selects the whole task.
 
-    A row does not say how large earlier gangs were, or which attempts preceded a retry of the workflow.
+    A row does not say how large earlier gangs were, or which attempts preceded a retry of the workflow. So `attempts`
+    is None for a gang, after a retry (`round` > 1), and if the run's definition was replaced (`mended`).
     """
     live = state.workflows[workflow]
     spec = live.dag.tasks[task]

@@ -4,6 +4,10 @@ The task wrapper creates a `MetricsReader` before the program starts, calls `fin
 
 With a `regex`, the program prints to a pipe. One thread copies the pipe to the log and to a bounded queue, and another
 passes the queue on to the reader. If the reader falls behind or dies, only the queue loses data.
+
+The *outputs* are the task outputs that get a metric's last value. The program's printed text is *held back* if a
+background filter, such as a `grep` that the script did not wait for, may still buffer its last lines. The reader is
+told so, because the last value that it saw may not be the final one.
 """
 
 from __future__ import annotations
@@ -64,7 +68,7 @@ class MetricsReader:
         self._plan, self._env = setup.plan, setup.env
         self._outputs: list[str] = setup.plan["metrics"]["outputs"]
         self._socket, readers_socket = socket.socketpair()
-        readers_pipe, self._running = os.pipe()
+        readers_pipe, self._running = os.pipe()  # Closing `_running` tells the reader to stop pausing.
         self._queue = OutputQueue()
         self._ending = FAILED
         self._is_held_back = False
@@ -104,7 +108,7 @@ class MetricsReader:
         if not has_succeeded:
             return []
         values = dict.fromkeys(self._outputs, UNKNOWN) if values is None else values
-        signed_line = values.pop(SIGNED_LINE, "")
+        signed_line = values.pop(SIGNED_LINE, "")  # a line that the `regex` matched only with a minus sign allowed
         records: list[Record] = [Metric(name, value) for name, value in values.items()]
         limit = self._plan.get("output_bytes", MAX_RESULT_BYTES) - RESERVED_OUTPUT_BYTES
         if sum(len(record.line()) + 1 for record in records) > limit:

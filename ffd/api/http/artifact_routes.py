@@ -1,6 +1,9 @@
-"""The HTTP routes that serve the files of artifacts, after comparing them with their checksums.
+"""The HTTP routes that list and read the files of artifacts.
 
-A client that compares an unstored artifact itself sends `Prefer: unchecked`.
+* A *stored* artifact has `store: true`. It is in the blob store, and a request names it by its digest.
+* Any other artifact stays in its run's directory, where it could change. A request names it by its task and item, and
+  the daemon first compares the files with the checksum that the task recorded. A client that verifies the checksum
+  itself skips this with the header `Prefer: unchecked`, which sets `call.is_preferred`.
 """
 
 from __future__ import annotations

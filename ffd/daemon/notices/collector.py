@@ -4,6 +4,9 @@ A *wish* says which kinds of news a user wants: "start", "problem" or "end". A r
 wish for it. For each event, `Collector.collect` reads the run's facts, derives a `Happening`, and adds it as `News` to
 each listener's `Outbox`. A user's *batch* is the unfinished runs that they follow. An *omission* is a run that a
 schedule did not start.
+
+The collector runs inside an event *sink*, a consumer of public events whose *cursor* is its position in the event log.
+The outboxes and the record of who was told what, together the `Receipts`, are saved with that cursor.
 """
 
 from __future__ import annotations
@@ -115,6 +118,9 @@ class Collector:
         """Add the events' news to the outboxes.
 
         Nothing is awaited after the first change to the receipts, so they are never saved without the new cursor.
+
+        Events also correct news that has not been sent. A retry marks the run's end as outdated, and a cancellation
+        drops the run's news for the user who cancelled. A run's end may complete a user's batch.
         """
         await self.refresh_wishes()
         read = [(message, await self._read(message.event)) for message in messages]
@@ -152,7 +158,8 @@ class Collector:
     async def _read(self, event: PublicEvent) -> tuple[RunFacts, bool] | None:
         """Return the facts of the event's run, or None if it has none or was deleted.
 
-        The flag says that a task started after a long wait, or that a run succeeded with doubts.
+        The flag, `is_notable`, depends on the event. For `attempt.running`, the task started after a long wait. For
+        `workflow.ended`, the run needs attention or has *doubts*, which are warnings that its result may be wrong.
         """
         if not event.workflow_id:
             return None

@@ -1,6 +1,10 @@
 """The facts that the scheduling checks hand over to the answer of `ffd why`.
 
 A check's `detail` and the answer are both built from these facts, so neither depends on the other's wording.
+
+An item is *held back* if it fits, but the free resources are kept for another gang (see `held_back`). It may still
+start as a *guest*, a short task on that gang's idle nodes. A *rest* is a short time in which hardware gets no new work,
+after several early errors. The *closest* node is the one on which the item comes closest to fitting.
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@ The limits are those of a submission, applied to the whole graph. `computed_copi
 
 A sub-workflow gets one *copy* of its tasks per list element, named with a *prefix* such as `trial_0__`. Its *join* is
 the task with `use`, which waits for all copies. A list's *producers* are the tasks that its expression reads.
+
+The copies are made from a *template*, `dag.computed.templates[join]`. That is a placeholder `SubworkflowCopy` whose
+tasks never run. Its field `template`, a `CopyTemplate`, has the list's expression and the arguments.
+
+The functions under "manual retry" decide which copies a retry keeps, discards or computes again.
 """
 
 from __future__ import annotations
@@ -114,6 +119,7 @@ class ListEvaluator:
         dag = self._live.dag
         inside = set(copy.tasks)
         nested = [each for each in dag.computed.with_templates.subworkflows if each.task in inside]
+        # The tasks of a nested template are not added now, because its own list is evaluated later.
         hidden = {name for each in nested if each.template is not None for name in each.tasks}
         nested_count = len([each for each in nested if each.template is None and each.task not in hidden])
         tasks = [self._definitions[name] for name in copy.tasks if name not in hidden]

@@ -84,7 +84,9 @@ class SdkCopy:
     def add_submitted_hook(self, root: str, launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> None:
         """Put the hook for submitted text first on PYTHONPATH in `env`, unless `_path_to_extend` forbids it.
 
-        After an edit, only a default for PYTHONPATH forbids it, and the command's assignments name the hook too.
+        The hook gives Python the submitted text of files that were edited since the submission. If there are such
+        edits (`needs_hook`), it is added even if the command mentions PYTHONPATH, unless that may be a default.
+        `DIRECTORY_VARIABLE` then holds the hook's directory, for commands that set PYTHONPATH themselves.
         """
         assert launch.submitted is not None
         submitted_hook.set_up_hook(launch, rank, prefix, env)
@@ -111,6 +113,7 @@ def _path_to_extend(root: str, launch: Launch, env: dict[str, str]) -> str | Non
     * `root`, the directory of the SDK's copies, has a colon in its path. PYTHONPATH would split the path there.
     * Neither `env` nor the task's `code` field sets PYTHONPATH, and the task may rely on that. This is assumed if its
       script, arguments or inline files mention the variable, and `python_path` decides for the files that it runs.
+      For example, the default in `${PYTHONPATH:-src}` would no longer apply once ffd has set the variable.
     """
     if os.pathsep in root:
         return None
