@@ -21,6 +21,7 @@ UNIT_BYTES = {
 
 def amount_text(page: QuotaPage, field: str) -> str:
     """Format one amount, e.g. `0.25`, `512GiB` or `any`. Return "" if the field does not apply to this quota."""
+    # Borrowing applies neither to a budget, which is a quota with a period, nor to the limit for each user.
     if field in BORROWING_FIELDS and (page.period_end_at_ms or page.resource == GPUS_PER_USER):
         return ""
     value = getattr(page, field)

@@ -9,10 +9,16 @@ The task's secrets and token are masked before either copy, and its secrets also
 that, because the daemon never sees the values of Kubernetes Secrets. If it cannot prepare the masking, it fails without
 starting the program.
 
+The *stop hook* is the pod's preStop hook, which the kubelet runs before it has SIGTERM sent to the relay. The hook
+creates the stop file (see `_is_stopped`), and for a script it also signals the task's processes.
+
 Only signals from the relay's parent, such as the container runtime, are passed on. A process inside the pod that
 signals all processes, as the stop hook does, reaches the program by itself. After SIGTERM, the relay waits for all of
 the program's processes, because the container ends with it. After the stop hook, it also waits for the container
 runtime's own SIGTERM.
+
+The relay also samples the container's resource use for the sidecar. In the replica that `WATCHING_RANK` names, it warns
+of checkpoints that would be deleted with the pod (`LossWatch`).
 """
 
 from __future__ import annotations
@@ -164,7 +170,7 @@ def _sample_use(directory: str) -> None:
 def _wait_and_forward_signals(pid: int) -> int:
     """Return the program's exit code, or the negated number of the signal that ended it."""
     processes = ProgramProcesses(pid)
-    has_reached_all = False
+    has_reached_all = False  # A SIGTERM came from inside the pod, so the program's processes got it too.
     has_runtime_sigterm = False
     while True:
         received = signal.sigwaitinfo(signal.valid_signals())

@@ -64,7 +64,7 @@ class FirstProgram:
     """What a task needs in order to start.
 
     Attributes:
-        files: The files that neither an input nor an earlier command supplies, without the Python version.
+        files: The files that neither an input nor an earlier command supplies. Their `python_minor` is not set.
         command: The name that is looked up on the PATH, or "" if there is none or the PATH is unknown.
         python: The command that provides the Python for the script, or "" if it is unknown.
     """

@@ -1,6 +1,7 @@
 """Tell the sender of a command which running tasks the command has caused to be preempted.
 
-Each preemption becomes an event of the workflow that gains by it. `ffd run` thus also shows those of later tasks.
+Each preemption also becomes an event of the workflow that gains by it. `ffd run` can thus show the preemptions that the
+workflow's tasks cause after the command has been answered.
 
 The scheduler runs after the commands of a step have been answered, so the step amends those responses at its end:
 

@@ -4,6 +4,13 @@
 
 A sub-workflow that fans out has one *copy* of its tasks per value. A *slot* is one of the places that a `max_parallel`
 limit allows, for an item or for a copy. *Main* tasks are all tasks outside `finally`.
+
+An *item* is one instance of a task. A task *opens* when it gets its items. A workflow is *aborted* once `row.verdict`
+holds the state in which it will end.
+
+    number          an item's index in its task, whereas `Item.number` counts the item's attempts
+    vertex.order    a task's index in `dag.names`, which stays the same when tasks join the workflow
+    position        a task's index in `dag.file_order`, which decides who gets the next slot
 """
 
 from __future__ import annotations
@@ -135,6 +142,7 @@ class LiveTask:
         A large fan-out is requeued in batches. Until its batch is reached, an item keeps its old state but counts as
         unfinished. Decision record 2 in docs/decisions has an example.
         """
+        # `again_round` is the round of the manual retry that reruns the unsuccessful items.
         return item.round < self.row.again_round and item.state in RETRYABLE_STATES
 
     def make_items(self, count: int) -> None:
@@ -353,7 +361,7 @@ class LiveWorkflow:
         """The tasks that still run after a task failure has aborted the workflow.
 
         These are the tasks that depend on the failed task with the condition `failed` or `done`, and their downstream
-        tasks.
+        tasks. A workflow that was compiled under version 1 of the semantics (`spec.rules`) has none.
         """
         row = self.row
         if row.verdict != "failed" or self.dag.spec.rules == 1 or row.cause is None or not row.cause.task:
@@ -372,6 +380,7 @@ class LiveWorkflow:
         Cancelling such a workflow loses no work. One that waits again, as after a preemption, does not count.
         """
         row = self.row
+        # `gone` counts the attempts of the tasks that an updated workflow file removed.
         if row.state != "running" or row.verdict or row.first_attempt_at_ms or any(row.gone.values()):
             return False
         for task in self.tasks.values():
@@ -422,6 +431,7 @@ class LiveWorkflow:
     # ---------------------------------------------------------------------------------------------- max_parallel
 
     def is_bounded(self, name: str) -> bool:
+        """Return whether the task's items need slots: a `max_parallel` applies, and the task can run on the cluster."""
         dag = self.dag
         if not dag.has_bounds or not dag.has_bound(name):
             return False
@@ -452,7 +462,7 @@ class LiveWorkflow:
 
     def blocked_copy(self, name: str) -> SubworkflowCopy | None:
         """Return a sub-workflow copy that contains the task `name` and cannot get a slot, or None."""
-        if name not in self.dag.limited:
+        if name not in self.dag.limited:  # No copy around the task has a `max_parallel`.
             return None
         return self.copy_slots().blocked(self.dag.limited[name])
 

@@ -8,10 +8,17 @@ exit. Each entry is a kind from this module or from `texts`, a space and a value
 
 A copy of this file runs as each process starts, on Python 3.8 or newer. It must be quick to import, and not import ffd.
 
-`start` is the entry point. It patches `open` and the import system to ask `_Hook.older_text`, and installs an audit
-hook that *marks* the source files that the task writes, because those are outputs and not edits. ffd cannot see the
-writes of other programs, so the hook also records the periods in which they ran. `texts` has the rules, and defines a
-file's *key*.
+`start` is the entry point. It makes the process do four things:
+
+* Read the submitted text. `open`, the import system and the main script ask `_Hook.older_text`. `_DeletedModules` and
+  `_Stat` supply files that were deleted since.
+* *Mark* the source files that the task writes, because those are outputs and not edits. An audit hook sees the writes.
+* Record the *periods* in which programs other than Python ran, whose writes ffd cannot see. A configuration file that
+  changed in such a period may be an output, so the task reads it from the disk.
+* Refuse to start an edited script that would run without the hook, such as a shell script.
+
+A file's *key* is its path, with the links in its directory resolved. Its *verdict* says which text the task gets, and
+is `OLDER` for the submitted text of an edited file. `texts` has the rules.
 """
 
 from __future__ import annotations
@@ -55,7 +62,7 @@ _builtin_open = io.open
 
 
 class _Hook:
-    """One process's view of the source files. `plugins._runtime.submitted_hook` describes the `settings`."""
+    """One process's view of the source files. `plugins._runtime.submitted_hook` builds the hook's `settings`."""
 
     def __init__(self, settings: dict[str, list[str]]) -> None:
         times = [int(text) for text in settings.get("unobserved", ())]
@@ -190,7 +197,10 @@ class _Hook:
         self._written(target)
 
     def _written(self, target: Any, dir_fd: int | None = None) -> None:
-        """Mark a source file as an output. A new file is in no run's set, unless it was deleted meanwhile."""
+        """Mark a source file as an output.
+
+        A new file needs no mark, because no run was submitted with it, unless it was stored and then deleted.
+        """
         if dir_fd is not None and dir_fd >= 0:
             return
         path = os.fsdecode(target)
@@ -429,7 +439,7 @@ class _DeletedModules:
 
 
 class _Stat:
-    """`os.stat` that finds the settings that were deleted while the task waited. Hydra checks a file before `open`."""
+    """`os.stat` that finds configuration files deleted while the task waited. Hydra checks a file before `open`."""
 
     def __init__(self, hook: _Hook, paths: list[str]) -> None:
         self._hook = hook

@@ -55,6 +55,8 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
 def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str) -> Cause | None:
     """Attach a service's log to the timeout that its probe caused, so that the user sees why it did not answer.
 
+    The timeout is either the start timeout, or `service-lost` for a service that stopped answering later.
+
     Replica `rank` has exited with the failure `cause`, if any, and `tail` is the end of its log. Return the failure to
     record, which is still `cause` if the timeout did not blame this replica.
     """

@@ -2,18 +2,23 @@
 
 A run that lasts for weeks meets many unrelated failures, which must not add up as if they were a crash loop. An attempt
 resets the counts if it worked for 10 minutes and, if its item has ever reported a checkpoint, reported one too. With
-`retry.window`, any checkpoint does so (see `progress`). A durably done value of a work queue always does.
+`retry.window`, any checkpoint does so. A durably done value of a work queue always does.
 
     count                     reset by progress
     backoff exponent          yes
     infrastructure retries    only for a task with `checkpoint`, because any other task starts again from zero
     `retry.max_count`         no
 
+The *window* (`retry.window`) is how long an item is retried without new progress, counted from its first failure since
+the last progress. It *opens* with the item's first checkpoint or durably done value. `core.workflow.progress` has an
+example. A *worker* is an item that takes values from a work queue.
+
 A task with `checkpoint` but no `retry` has an *implied retry*. It is a window of six hours, with three differences:
 
 * It does not cover a limit on the run time, unless the task has `checkpoint.resume_after_timeout`.
 * It ends after a day in which no attempt lasted an hour. A bug that strikes after each save would otherwise loop.
 * It needs no Python. If ffd cannot watch the checkpoint directory, a program that ran for a minute gets ten retries.
+  Such a task is *unwatched*.
 """
 
 from __future__ import annotations
@@ -113,8 +118,9 @@ def will_retry(
     """
     if not is_retryable(task, cause):
         return False
+    # `saves` is None until ffd has seen a checkpoint of the item, so only a work queue can have opened the window.
     if attempt.saves is None and (left_ms == 0 or _has_only_failed_again(attempt, cause)):
-        left_ms = None
+        left_ms = None  # Decide as if the window had not opened.
     retry = task.retry
     bound = limits.infrastructure_retries_count
     is_in_window = bool(left_ms) and item.user_failures + item.infra_failures < MAX_WINDOW_RETRIES
@@ -168,7 +174,7 @@ def with_window_note(
         return cause
     if left_ms is None:
         note = "ffd has seen no checkpoint to restart from; it notices a new one after about a minute"
-        if attempt.has_only_failed_values is not None:  # It took a value of a work queue.
+        if attempt.has_only_failed_values is not None:  # The field is None unless the attempt took a queue's value.
             note = "`retry.window` does not retry a worker before its first checkpoint or durable result"
         return replace(cause, message=f"{cause.message}; {note}")
     window = duration_text(task.retry.window_ms)

@@ -23,7 +23,7 @@ from ffd.daemon.project_blobs import MAX_BLOB_BYTES, StoredProjectBlobs
 from ffd.errors import FfdError
 from ffd.protocol.diff_shapes import ComparedRun, RunDiff
 
-LOCK_BYTES = 8 << 20
+LOCK_BYTES = 8 << 20  # the size limit of a lock file, which lists the packages of a Python environment
 LOCK_PAIRS_COUNT = 20  # the distinct pairs of Python environments that are compared
 
 

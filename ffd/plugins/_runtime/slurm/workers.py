@@ -4,11 +4,15 @@ A *worker* is ffd's process on one node of a Slurm job. Its *lease* is a file th
 *revokes* the lease of a silent worker by deleting that file, and *releases* a worker that it no longer needs. An ended
 worker is *settled* once the exits of all its replicas have been reported. `listener` calls `Worker.check` regularly.
 
+The *guard* is the worker's parent process, which kills the tasks when the lease is gone. A *notice* is Slurm's signal
+to the worker that the allocation is ending. A job's *token* is the random ID that ffd gave it.
+
     connected ⇄ silent ──► revoked ──► ended
         │          └─────────────────────▲     the guard has written `.ended`, or Slurm has killed the job
         └──► released ───────────────────┘
 
-Only an ended worker is certain to run nothing, so only then are its replicas reported as lost (see `guard`).
+Only an ended worker is certain to run nothing, so only then are its replicas reported as lost. A revoked worker
+counts as ended after a further `lost_after_s`, because its guard has killed the tasks by then (see `guard`).
 """
 
 from __future__ import annotations
@@ -79,8 +83,9 @@ class Worker:
         other_version: The worker's version of ffd if it differs from the daemon's, or "".
         closing: Why the node gets no new tasks, or "".
         stuck: The description of a replica that cannot be killed, or "". The node gets no new tasks until it has gone.
-        has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
-        is_notice_late: Whether the notice followed the loss of its lease, after which ffd itself ends the allocation.
+        has_notice: Whether Slurm has told the worker to end. Its replicas then count as preempted, and not as lost.
+        is_notice_late: Whether the notice was first seen after the lease was revoked. ffd itself ends such an
+            allocation, so this notice is no sign of a preemption.
         suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
             is silent, but its node has not failed.
         is_draining: Whether Slurm starts no more jobs on its host.
