@@ -362,6 +362,17 @@ def test_an_edit_is_saved_before_the_program_replaces_the_file(daemon):
     assert [Path(name).read_text().split() for name in ("a.yaml", "a.yaml.edited")] == [["old", "done"], ["new"]]
 
 
+def test_a_saved_edit_does_not_replace_an_earlier_one(daemon):
+    program = "text = open('a.yaml').read(); open('a.yaml', 'w').write(text)"
+    write({"a.yaml": "old", "a.yaml.edited": "first", "t.py": program})
+    queue = Queue(daemon)
+    run = queue.submit({"run": "python3 t.py"})
+    write({"a.yaml": "second"})
+    queue.release()
+    assert printed(daemon, run) == []
+    assert [Path(name).read_text().strip() for name in ("a.yaml.edited", "a.yaml.edited.2")] == ["first", "second"]
+
+
 def test_a_result_of_older_text_is_not_reused_for_the_edited_files(daemon):
     write(PROJECT, "old")
     queue = Queue(daemon)

@@ -307,11 +307,19 @@ def _tell(text: str) -> None:
 
 
 def _save_edit(key: str) -> None:
-    """Copy an edited file that the program is about to replace, having read only its submitted text."""
-    with _builtin_open(key, "rb") as edited, _builtin_open(key + EDITED_SUFFIX, "wb") as copy:
+    """Copy an edited file that the program is about to replace, having read only its submitted text.
+
+    An earlier copy may be the only one of its edit, so `a.yaml.edited` is followed by `a.yaml.edited.2`.
+    """
+    path = key + EDITED_SUFFIX
+    number = 1
+    while os.path.lexists(path):
+        number += 1
+        path = f"{key}{EDITED_SUFFIX}.{number}"
+    with _builtin_open(key, "rb") as edited, _builtin_open(path, "wb") as copy:
         os.chmod(copy.fileno(), os.stat(key).st_mode)
         copy.write(edited.read())
-    _tell(f"this task replaces {key}; your edit is in {key}{EDITED_SUFFIX}")
+    _tell(f"this task replaces {key}; your edit is in {path}")
 
 
 # ------------------------------------------------------------------------------------------------- Python's own readers
