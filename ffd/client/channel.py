@@ -67,6 +67,8 @@ class _Protocol(CoalescingProtocol):
         h2.encoder = _PlainEncoder()  # no header has been sent yet
         if isinstance(transport.get_extra_info("peername"), str):  # a Unix socket
             h2.update_settings({SettingCodes.MAX_FRAME_SIZE: LOCAL_FRAME_BYTES})
+            # h2 applies the acknowledged size only to its next read, but a large frame can be in the same one.
+            h2.max_inbound_frame_size = LOCAL_FRAME_BYTES
         # If a later h2 lacks this table, GOAWAY closes the connection, and the calls are retried as after any loss.
         handlers = getattr(h2, "_frame_dispatch_table", {})
         if GoAwayFrame in handlers:

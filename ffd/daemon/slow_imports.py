@@ -65,7 +65,6 @@ RARE_MODULES = (
     "ffd.daemon.backend.staging",
     "ffd.daemon.backend.tags",
     "ffd.daemon.jobs.schedule_runner",
-    "ffd.sdk.blob_store.manifest",
     "ffd.views.quota_preview",
     "ffd.views.run_artifacts",
 )

@@ -465,7 +465,7 @@ async def test_a_killed_process_is_finished_by_the_next(shared):
 @pytest.mark.slow
 def test_the_staging_daemon_of_the_guide_runs_no_programs(tmp_path, monkeypatch):
     guide = read(Path(__file__).parents[2] / "docs/how-to/policy.md")
-    (command,) = re.findall(r"`ffd (daemon run [^`]*)`, which checks the file and runs no programs", guide)
+    (command,) = re.findall(r"`ffd (daemon run [^`]*)`,\swhich checks the file and runs no programs", guide)
     write("n.yaml", f"tasks: {{t: {{run: touch {tmp_path}/ran}}}}")
     write("policy.yaml", "tenants: {default: {schedules: {s: {file: n.yaml, cron: never}}}}")
     monkeypatch.delenv("FFD_ADDRESS")
