@@ -16,7 +16,7 @@ import os
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
-from ffd.core.packed_env import inherits_env
+from ffd.core.packed_env import entry_value, inherits_env
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task
 from ffd.core.workflow.inheritance import inheritance_of, inheriting_tasks
@@ -78,7 +78,7 @@ def _uses(task: Task, name: str) -> bool:
         return True
     if task.image:  # Apptainer takes its own settings from the terminal.
         return True
-    own_value = task.env.get(name)
+    own_value = entry_value(task.env, name)
     if name in task.secrets or (isinstance(own_value, str) and name not in own_value):  # unlike `/opt/bin:$PATH`
         return False
     inheritance = inheritance_of(task, inherits_terminal=True)
