@@ -87,11 +87,10 @@ def test_the_runtime_of_the_plugin_guide_runs_a_job(tmp_path: Path) -> None:
 
 def test_installation_commands_choose_a_supported_python() -> None:
     """`requires-python` has no upper bound, which Poetry projects could reject, so the installer cannot choose."""
-    [minor] = re.findall(r"^NEWEST=3\.(\d+)$", (ROOT / "dev").read_text(), re.MULTILINE)
-    options = {"uv tool": f"--python '>=3.11,<3.{int(minor) + 1}'", "pipx": f"--python 3.{minor}"}
+    option = f"--python {(ROOT / '.python-version').read_text().strip()}"
     commands = [found for page in PAGES for found in re.findall(r"(uv tool|pipx) install (.*)", page.read_text())]
     assert commands
-    assert [arguments for installer, arguments in commands if options[installer] not in arguments] == []
+    assert [arguments for _, arguments in commands if option not in arguments] == []
 
 
 def test_wrong_output_or_exit_code_is_detected(tmp_path: Path) -> None:

@@ -3,8 +3,8 @@
 After changing a .proto file, run `python -m ffd.proto.generate` and commit the result. A test checks that the committed
 code is up to date.
 
-Use exactly the pinned version of grpcio-tools. It is deliberately old, because generated code works with newer protobuf
-runtimes but not with older ones.
+Use exactly the pinned version of grpcio-tools. Generated code works with newer protobuf runtimes but not with older
+ones, so raise the lower bound of protobuf together with it.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tools.steps import Unavailable, cached, download
 
-PYTHON = "3.11"
+PYTHON = "3.14"
 GLIBC = "2.28"  # The oldest supported glibc. The build fails if any file needs a newer one.
 CONDA_PLATFORM = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 

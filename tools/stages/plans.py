@@ -111,7 +111,6 @@ def full(paths: Sequence[str]) -> list[Stage]:
         # Fresh seeds find most of their failures in the scheduler, so its tests run first.
         filler("core", FULL, ["tests/core"]),
         filler("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE + CORE_USERS),
-        filler("newest", "./dev newest pytest -m 'not slow'"),
         servers,
         pytest("full", FULL, without("tests/core"), after=["packages"]),
         pytest("floors", "./dev test-floors", after=["packages"]),

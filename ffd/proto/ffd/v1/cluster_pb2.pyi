@@ -2,7 +2,8 @@ from ffd.proto.ffd.v1 import pages_pb2 as _pages_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -20,7 +21,7 @@ class NodesReply(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     nodes: _containers.RepeatedCompositeFieldContainer[_pages_pb2.NodePage]
     more: bool
-    def __init__(self, nodes: _Optional[_Iterable[_Union[_pages_pb2.NodePage, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, nodes: _Optional[_Iterable[_Union[_pages_pb2.NodePage, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class NodeRequest(_message.Message):
     __slots__ = ("name",)
@@ -209,7 +210,7 @@ class DrainRequest(_message.Message):
     grace_ms: int
     preview: bool
     key: str
-    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., why: _Optional[str] = ..., grace_ms: _Optional[int] = ..., preview: bool = ..., key: _Optional[str] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., why: _Optional[str] = ..., grace_ms: _Optional[int] = ..., preview: _Optional[bool] = ..., key: _Optional[str] = ...) -> None: ...
 
 class ScheduleDrainRequest(_message.Message):
     __slots__ = ("nodes", "labels", "why", "grace_ms", "at_ms", "key")
@@ -318,7 +319,7 @@ class SetTenantRequest(_message.Message):
     max_run_ms: int
     user_fair_share: bool
     implicit_subprojects: bool
-    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., parent: _Optional[str] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: bool = ..., implicit_subprojects: bool = ...) -> None: ...
+    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: _Optional[bool] = ..., parent: _Optional[str] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: _Optional[bool] = ..., implicit_subprojects: _Optional[bool] = ...) -> None: ...
 
 class RemoveTenantRequest(_message.Message):
     __slots__ = ("tenant", "key")
@@ -338,7 +339,7 @@ class SetQuotaRequest(_message.Message):
     key: str
     changes_json: bytes
     replace: bool
-    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., changes_json: _Optional[bytes] = ..., replace: bool = ...) -> None: ...
+    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., changes_json: _Optional[bytes] = ..., replace: _Optional[bool] = ...) -> None: ...
 
 class QuotaPreview(_message.Message):
     __slots__ = ("warnings",)
@@ -370,7 +371,7 @@ class Caller(_message.Message):
     partial: bool
     display_name: str
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., permissions: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., verbs: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., roles: _Optional[_Iterable[_Union[RoleBinding, _Mapping]]] = ..., partial: bool = ..., display_name: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., permissions: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., verbs: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., roles: _Optional[_Iterable[_Union[RoleBinding, _Mapping]]] = ..., partial: _Optional[bool] = ..., display_name: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RoleBinding(_message.Message):
     __slots__ = ("subject", "project", "role", "source", "display_name")

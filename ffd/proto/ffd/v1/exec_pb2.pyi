@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -23,7 +24,7 @@ class ReplicaRef(_message.Message):
     rank: int
     role: str
     is_lead: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., rank: _Optional[int] = ..., role: _Optional[str] = ..., is_lead: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., rank: _Optional[int] = ..., role: _Optional[str] = ..., is_lead: _Optional[bool] = ...) -> None: ...
 
 class TerminalSize(_message.Message):
     __slots__ = ("rows", "columns")
@@ -51,7 +52,7 @@ class ExecRequest(_message.Message):
     stdin: bytes
     close_input: bool
     session: str
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., argv: _Optional[_Iterable[str]] = ..., all_ranks: bool = ..., term: _Optional[str] = ..., terminal: _Optional[_Union[TerminalSize, _Mapping]] = ..., stdin: _Optional[bytes] = ..., close_input: bool = ..., session: _Optional[str] = ...) -> None: ...
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., argv: _Optional[_Iterable[str]] = ..., all_ranks: _Optional[bool] = ..., term: _Optional[str] = ..., terminal: _Optional[_Union[TerminalSize, _Mapping]] = ..., stdin: _Optional[bytes] = ..., close_input: _Optional[bool] = ..., session: _Optional[str] = ...) -> None: ...
 
 class ExecResponse(_message.Message):
     __slots__ = ("rank", "stdout", "stderr", "exit_code", "error")
@@ -81,7 +82,7 @@ class PortForwardRequest(_message.Message):
     data: bytes
     close_input: bool
     session: str
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., port: _Optional[int] = ..., check_only: bool = ..., data: _Optional[bytes] = ..., close_input: bool = ..., session: _Optional[str] = ...) -> None: ...
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., port: _Optional[int] = ..., check_only: _Optional[bool] = ..., data: _Optional[bytes] = ..., close_input: _Optional[bool] = ..., session: _Optional[str] = ...) -> None: ...
 
 class PortForwardResponse(_message.Message):
     __slots__ = ("replica", "name", "data")
@@ -103,7 +104,7 @@ class CopyRequest(_message.Message):
     path: str
     from_checkpoint: bool
     session: str
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., path: _Optional[str] = ..., from_checkpoint: bool = ..., session: _Optional[str] = ...) -> None: ...
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., path: _Optional[str] = ..., from_checkpoint: _Optional[bool] = ..., session: _Optional[str] = ...) -> None: ...
 
 class CopyResponse(_message.Message):
     __slots__ = ("data",)

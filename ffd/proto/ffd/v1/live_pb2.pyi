@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Optional as _Optional
+from collections.abc import Iterable as _Iterable
+from typing import ClassVar as _ClassVar, Optional as _Optional
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -49,4 +50,4 @@ class LivePageUpdate(_message.Message):
     number: int
     at_ms: int
     gap: bool
-    def __init__(self, rows_json: _Optional[bytes] = ..., moved: bool = ..., keys: _Optional[_Iterable[str]] = ..., number: _Optional[int] = ..., at_ms: _Optional[int] = ..., gap: bool = ...) -> None: ...
+    def __init__(self, rows_json: _Optional[bytes] = ..., moved: _Optional[bool] = ..., keys: _Optional[_Iterable[str]] = ..., number: _Optional[int] = ..., at_ms: _Optional[int] = ..., gap: _Optional[bool] = ...) -> None: ...

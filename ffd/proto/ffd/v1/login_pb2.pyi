@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -42,4 +43,4 @@ class Provider(_message.Message):
     token: str
     userinfo: bool
     strict: bool
-    def __init__(self, name: _Optional[str] = ..., issuer: _Optional[str] = ..., client_id: _Optional[str] = ..., client_secret: _Optional[str] = ..., scopes: _Optional[_Iterable[str]] = ..., login_params: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., userinfo: bool = ..., strict: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., issuer: _Optional[str] = ..., client_id: _Optional[str] = ..., client_secret: _Optional[str] = ..., scopes: _Optional[_Iterable[str]] = ..., login_params: _Optional[_Mapping[str, str]] = ..., token: _Optional[str] = ..., userinfo: _Optional[bool] = ..., strict: _Optional[bool] = ...) -> None: ...

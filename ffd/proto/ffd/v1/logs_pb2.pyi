@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -45,7 +46,7 @@ class LogChunk(_message.Message):
     eof: bool
     dropped_reason: str
     dropped_detail: str
-    def __init__(self, attempt: _Optional[int] = ..., rank: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., dropped_bytes: _Optional[int] = ..., eof: bool = ..., dropped_reason: _Optional[str] = ..., dropped_detail: _Optional[str] = ...) -> None: ...
+    def __init__(self, attempt: _Optional[int] = ..., rank: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., dropped_bytes: _Optional[int] = ..., eof: _Optional[bool] = ..., dropped_reason: _Optional[str] = ..., dropped_detail: _Optional[str] = ...) -> None: ...
 
 class FollowLogRequest(_message.Message):
     __slots__ = ("ref", "project", "task", "item", "attempt", "ranks", "offset", "follow", "cursor", "since_at_ms", "until_at_ms", "search_texts")
@@ -73,7 +74,7 @@ class FollowLogRequest(_message.Message):
     since_at_ms: int
     until_at_ms: int
     search_texts: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ..., offset: _Optional[int] = ..., follow: bool = ..., cursor: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., search_texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ..., offset: _Optional[int] = ..., follow: _Optional[bool] = ..., cursor: _Optional[str] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., search_texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LogBatch(_message.Message):
     __slots__ = ("lines", "cursor")

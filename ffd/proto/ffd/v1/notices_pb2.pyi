@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -15,7 +16,7 @@ class NotifyRequest(_message.Message):
     project: str
     mine: bool
     on: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., mine: bool = ..., on: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., mine: _Optional[bool] = ..., on: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class NoticePage(_message.Message):
     __slots__ = ("user", "mine", "runs", "deliveries")
@@ -59,4 +60,4 @@ class NoticeDelivery(_message.Message):
     detail: str
     at_ms: int
     next_at_ms: int
-    def __init__(self, sink: _Optional[str] = ..., address: _Optional[str] = ..., is_failing: bool = ..., outcome: _Optional[str] = ..., detail: _Optional[str] = ..., at_ms: _Optional[int] = ..., next_at_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, sink: _Optional[str] = ..., address: _Optional[str] = ..., is_failing: _Optional[bool] = ..., outcome: _Optional[str] = ..., detail: _Optional[str] = ..., at_ms: _Optional[int] = ..., next_at_ms: _Optional[int] = ...) -> None: ...

@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -200,7 +201,7 @@ class WorkflowPage(_message.Message):
     command: str
     tags: _containers.RepeatedScalarFieldContainer[str]
     gpu_hours: float
-    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., retried_unchanged: bool = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: bool = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InputPage, _Mapping]]] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., gpu_hours: _Optional[float] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: _Optional[bool] = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., retried_unchanged: _Optional[bool] = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: _Optional[bool] = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InputPage, _Mapping]]] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., gpu_hours: _Optional[float] = ...) -> None: ...
 
 class DoubtPage(_message.Message):
     __slots__ = ("kind", "text", "task", "items")
@@ -278,7 +279,7 @@ class GangRolePage(_message.Message):
     nodes: _containers.RepeatedScalarFieldContainer[str]
     use: UsePage
     is_per_item: bool
-    def __init__(self, name: _Optional[str] = ..., first_rank: _Optional[int] = ..., replicas: _Optional[int] = ..., is_service: bool = ..., request: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., is_per_item: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., first_rank: _Optional[int] = ..., replicas: _Optional[int] = ..., is_service: _Optional[bool] = ..., request: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., is_per_item: _Optional[bool] = ...) -> None: ...
 
 class TaskPage(_message.Message):
     __slots__ = ("workflow", "name", "state", "finally_", "item_count", "fanout", "counts", "needs", "replicas", "attempt", "nodes", "reason", "outputs_json", "opened_at_ms", "started_at_ms", "ended_at_ms", "cause", "warning", "reused_from", "reused_count", "approval", "time", "use", "roles", "fewest_replicas", "kept_checkpoints_bytes", "job_id", "gpu_numbers", "copy_count", "values_count", "done_values_count", "first_attempt_at_ms", "current_values", "failed_values", "failed_values_count", "warnings", "warnings_count", "copy_counts")
@@ -372,7 +373,7 @@ class TaskPage(_message.Message):
     warnings: _containers.RepeatedCompositeFieldContainer[WarningPage]
     warnings_count: int
     copy_counts: _containers.ScalarMap[str, int]
-    def __init__(self, workflow: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[str] = ..., finally_: bool = ..., item_count: _Optional[int] = ..., fanout: bool = ..., counts: _Optional[_Mapping[str, int]] = ..., needs: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., attempt: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., outputs_json: _Optional[bytes] = ..., opened_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., reused_count: _Optional[int] = ..., approval: _Optional[_Union[ApprovalPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., fewest_replicas: _Optional[int] = ..., kept_checkpoints_bytes: _Optional[int] = ..., job_id: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., copy_count: _Optional[int] = ..., values_count: _Optional[int] = ..., done_values_count: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., current_values: _Optional[_Iterable[_Union[ValuePage, _Mapping]]] = ..., failed_values: _Optional[_Iterable[_Union[ValuePage, _Mapping]]] = ..., failed_values_count: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[WarningPage, _Mapping]]] = ..., warnings_count: _Optional[int] = ..., copy_counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[str] = ..., finally_: _Optional[bool] = ..., item_count: _Optional[int] = ..., fanout: _Optional[bool] = ..., counts: _Optional[_Mapping[str, int]] = ..., needs: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., attempt: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., outputs_json: _Optional[bytes] = ..., opened_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., reused_count: _Optional[int] = ..., approval: _Optional[_Union[ApprovalPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., fewest_replicas: _Optional[int] = ..., kept_checkpoints_bytes: _Optional[int] = ..., job_id: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., copy_count: _Optional[int] = ..., values_count: _Optional[int] = ..., done_values_count: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., current_values: _Optional[_Iterable[_Union[ValuePage, _Mapping]]] = ..., failed_values: _Optional[_Iterable[_Union[ValuePage, _Mapping]]] = ..., failed_values_count: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[WarningPage, _Mapping]]] = ..., warnings_count: _Optional[int] = ..., copy_counts: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class WarningPage(_message.Message):
     __slots__ = ("text", "item", "item_count")
@@ -435,7 +436,7 @@ class TimePage(_message.Message):
     is_partial: bool
     repeated_ms: int
     avoidable_ms: int
-    def __init__(self, running_ms: _Optional[int] = ..., starting_ms: _Optional[int] = ..., waiting_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., unconfirmed_ms: _Optional[int] = ..., failures: _Optional[_Mapping[str, int]] = ..., is_partial: bool = ..., repeated_ms: _Optional[int] = ..., avoidable_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, running_ms: _Optional[int] = ..., starting_ms: _Optional[int] = ..., waiting_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., unconfirmed_ms: _Optional[int] = ..., failures: _Optional[_Mapping[str, int]] = ..., is_partial: _Optional[bool] = ..., repeated_ms: _Optional[int] = ..., avoidable_ms: _Optional[int] = ...) -> None: ...
 
 class ItemPage(_message.Message):
     __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity", "time", "use", "failure_artifacts", "roles", "job_id", "is_checkpoint_released", "task_prefix", "gpu_numbers", "step_s", "start_step_s")
@@ -497,7 +498,7 @@ class ItemPage(_message.Message):
     gpu_numbers: _containers.RepeatedScalarFieldContainer[int]
     step_s: float
     start_step_s: float
-    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., failure_artifacts: _Optional[_Iterable[_Union[FailureArtifactPage, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., job_id: _Optional[str] = ..., is_checkpoint_released: bool = ..., task_prefix: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., step_s: _Optional[float] = ..., start_step_s: _Optional[float] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., failure_artifacts: _Optional[_Iterable[_Union[FailureArtifactPage, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., job_id: _Optional[str] = ..., is_checkpoint_released: _Optional[bool] = ..., task_prefix: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., step_s: _Optional[float] = ..., start_step_s: _Optional[float] = ...) -> None: ...
 
 class FailureArtifactPage(_message.Message):
     __slots__ = ("name", "attempt", "rank", "uri", "size", "sha256")
@@ -525,7 +526,7 @@ class ActivityPage(_message.Message):
     progress_at_ms: int
     observed_since_at_ms: int
     is_partial: bool
-    def __init__(self, logged_at_ms: _Optional[int] = ..., progress_at_ms: _Optional[int] = ..., observed_since_at_ms: _Optional[int] = ..., is_partial: bool = ...) -> None: ...
+    def __init__(self, logged_at_ms: _Optional[int] = ..., progress_at_ms: _Optional[int] = ..., observed_since_at_ms: _Optional[int] = ..., is_partial: _Optional[bool] = ...) -> None: ...
 
 class AttemptPage(_message.Message):
     __slots__ = ("attempt", "state", "nodes", "admitted_at_ms", "started_at_ms", "ended_at_ms", "cause", "progress_json", "code", "replicas", "use", "code_commit", "params_json", "job_id")
@@ -664,7 +665,7 @@ class StreakPage(_message.Message):
     is_suspect: bool
     rest_until_at_ms: int
     resting_gpus: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, text: _Optional[str] = ..., error_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., is_suspect: bool = ..., rest_until_at_ms: _Optional[int] = ..., resting_gpus: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, text: _Optional[str] = ..., error_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., is_suspect: _Optional[bool] = ..., rest_until_at_ms: _Optional[int] = ..., resting_gpus: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class NodeProblemPage(_message.Message):
     __slots__ = ("kind", "evidence", "gpu_count", "gpus", "since_at_ms", "is_overridden")
@@ -680,7 +681,7 @@ class NodeProblemPage(_message.Message):
     gpus: _containers.RepeatedScalarFieldContainer[int]
     since_at_ms: int
     is_overridden: bool
-    def __init__(self, kind: _Optional[str] = ..., evidence: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ..., is_overridden: bool = ...) -> None: ...
+    def __init__(self, kind: _Optional[str] = ..., evidence: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ..., is_overridden: _Optional[bool] = ...) -> None: ...
 
 class HoldPage(_message.Message):
     __slots__ = ("workflow", "project", "task", "item", "attempt", "state", "replica_count", "gpus", "since_at_ms", "gpu_millis")
@@ -775,7 +776,7 @@ class ReservationPage(_message.Message):
     start_at_ms: int
     blocker: str
     blocker_count: int
-    def __init__(self, gpu_millis: _Optional[int] = ..., node_count: _Optional[int] = ..., gang: _Optional[str] = ..., is_recovering: bool = ..., start_at_ms: _Optional[int] = ..., blocker: _Optional[str] = ..., blocker_count: _Optional[int] = ...) -> None: ...
+    def __init__(self, gpu_millis: _Optional[int] = ..., node_count: _Optional[int] = ..., gang: _Optional[str] = ..., is_recovering: _Optional[bool] = ..., start_at_ms: _Optional[int] = ..., blocker: _Optional[str] = ..., blocker_count: _Optional[int] = ...) -> None: ...
 
 class GpuPhases(_message.Message):
     __slots__ = ("running_millis", "starting_millis", "stopping_millis")
@@ -813,7 +814,7 @@ class StopPage(_message.Message):
     grace_ms: int
     elsewhere: _containers.RepeatedScalarFieldContainer[str]
     blocked_by: str
-    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., replica_count: _Optional[int] = ..., gpu_millis: _Optional[int] = ..., lost_ms: _Optional[int] = ..., has_checkpoint: bool = ..., grace_ms: _Optional[int] = ..., elsewhere: _Optional[_Iterable[str]] = ..., blocked_by: _Optional[str] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., replica_count: _Optional[int] = ..., gpu_millis: _Optional[int] = ..., lost_ms: _Optional[int] = ..., has_checkpoint: _Optional[bool] = ..., grace_ms: _Optional[int] = ..., elsewhere: _Optional[_Iterable[str]] = ..., blocked_by: _Optional[str] = ...) -> None: ...
 
 class DrainPage(_message.Message):
     __slots__ = ("nodes", "stops", "replica_count", "gpu_millis", "lost_gpu_ms", "waiting_count")
@@ -848,7 +849,7 @@ class NodesMarked(_message.Message):
     stopping_count: int
     duplicate: bool
     closed: _containers.ScalarMap[str, str]
-    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., stopping_count: _Optional[int] = ..., duplicate: bool = ..., closed: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., stopping_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., closed: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Check(_message.Message):
     __slots__ = ("name", "verdict", "detail", "facts_json")
@@ -948,7 +949,7 @@ class Explain(_message.Message):
     groups: _containers.RepeatedCompositeFieldContainer[WaitPage]
     is_lower_bound: bool
     answer: AnswerPage
-    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ..., is_lower_bound: bool = ..., answer: _Optional[_Union[AnswerPage, _Mapping]] = ...) -> None: ...
+    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ..., is_lower_bound: _Optional[bool] = ..., answer: _Optional[_Union[AnswerPage, _Mapping]] = ...) -> None: ...
 
 class AnswerPage(_message.Message):
     __slots__ = ("summary", "when", "actions", "details", "tail", "task", "item", "state")
@@ -1014,7 +1015,7 @@ class TenantPage(_message.Message):
     max_run_ms: int
     user_fair_share: bool
     implicit_subprojects: bool
-    def __init__(self, tenant: _Optional[str] = ..., parent: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., admits: bool = ..., declared: bool = ..., workflow_count: _Optional[int] = ..., pod_count: _Optional[int] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: bool = ..., implicit_subprojects: bool = ...) -> None: ...
+    def __init__(self, tenant: _Optional[str] = ..., parent: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: _Optional[bool] = ..., admits: _Optional[bool] = ..., declared: _Optional[bool] = ..., workflow_count: _Optional[int] = ..., pod_count: _Optional[int] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: _Optional[bool] = ..., implicit_subprojects: _Optional[bool] = ...) -> None: ...
 
 class QuotaPage(_message.Message):
     __slots__ = ("tenant", "resource", "used", "borrowed", "nominal", "borrow_max", "lend_max", "capacity", "period_end_at_ms", "preempts", "is_partial", "extra")
@@ -1042,7 +1043,7 @@ class QuotaPage(_message.Message):
     preempts: bool
     is_partial: bool
     extra: float
-    def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ..., period_end_at_ms: _Optional[int] = ..., preempts: bool = ..., is_partial: bool = ..., extra: _Optional[float] = ...) -> None: ...
+    def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ..., period_end_at_ms: _Optional[int] = ..., preempts: _Optional[bool] = ..., is_partial: _Optional[bool] = ..., extra: _Optional[float] = ...) -> None: ...
 
 class MeasuredUsage(_message.Message):
     __slots__ = ("gpu_hours", "busy_gpu_hours", "idle_gpu_hours", "used_gpu_memory_gib_hours", "total_gpu_memory_gib_hours", "used_cpu_hours", "requested_cpu_hours", "used_memory_gib_hours", "requested_memory_gib_hours")
@@ -1183,7 +1184,7 @@ class TenantSet(_message.Message):
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
     tenant: str
     duplicate: bool
-    def __init__(self, tenant: _Optional[str] = ..., duplicate: bool = ...) -> None: ...
+    def __init__(self, tenant: _Optional[str] = ..., duplicate: _Optional[bool] = ...) -> None: ...
 
 class EventPage(_message.Message):
     __slots__ = ("number", "index", "at_ms", "kind", "workflow", "handle", "task", "item", "attempt", "text", "data_json")
@@ -1261,7 +1262,7 @@ class WatchPage(_message.Message):
     token: str
     events_json: bytes
     gap: bool
-    def __init__(self, token: _Optional[str] = ..., events_json: _Optional[bytes] = ..., gap: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[str] = ..., events_json: _Optional[bytes] = ..., gap: _Optional[bool] = ...) -> None: ...
 
 class TaskInputs(_message.Message):
     __slots__ = ("workflow", "handle", "project", "params_json", "outputs_json", "binding_json", "checkpoint_json")
@@ -1289,7 +1290,7 @@ class BarrierState(_message.Message):
     arrived_count: int
     replicas: int
     released: bool
-    def __init__(self, arrived_count: _Optional[int] = ..., replicas: _Optional[int] = ..., released: bool = ...) -> None: ...
+    def __init__(self, arrived_count: _Optional[int] = ..., replicas: _Optional[int] = ..., released: _Optional[bool] = ...) -> None: ...
 
 class Accepted(_message.Message):
     __slots__ = ("workflow", "handle", "project", "duplicate", "warnings", "unfit")
@@ -1305,7 +1306,7 @@ class Accepted(_message.Message):
     duplicate: bool
     warnings: _containers.RepeatedScalarFieldContainer[str]
     unfit: str
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., project: _Optional[str] = ..., duplicate: bool = ..., warnings: _Optional[_Iterable[str]] = ..., unfit: _Optional[str] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., project: _Optional[str] = ..., duplicate: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., unfit: _Optional[str] = ...) -> None: ...
 
 class Done(_message.Message):
     __slots__ = ("workflow", "handle", "state", "duplicate", "preemptions")
@@ -1319,4 +1320,4 @@ class Done(_message.Message):
     state: str
     duplicate: bool
     preemptions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: bool = ..., preemptions: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: _Optional[bool] = ..., preemptions: _Optional[_Iterable[str]] = ...) -> None: ...

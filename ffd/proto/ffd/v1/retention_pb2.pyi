@@ -2,7 +2,8 @@ from ffd.proto.ffd.v1 import pages_pb2 as _pages_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Optional as _Optional
+from collections.abc import Iterable as _Iterable
+from typing import ClassVar as _ClassVar, Optional as _Optional
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -28,7 +29,7 @@ class RemoveRequest(_message.Message):
     project: str
     dry_run: bool
     if_round: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., dry_run: bool = ..., if_round: _Optional[int] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., dry_run: _Optional[bool] = ..., if_round: _Optional[int] = ...) -> None: ...
 
 class Removal(_message.Message):
     __slots__ = ("workflow", "handle", "outcome", "reason", "left", "used_by", "cached_count", "own_directory", "waiting")
@@ -66,7 +67,7 @@ class RemoveFilesRequest(_message.Message):
     items: _containers.RepeatedScalarFieldContainer[int]
     dry_run: bool
     if_round: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., items: _Optional[_Iterable[int]] = ..., dry_run: bool = ..., if_round: _Optional[int] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., items: _Optional[_Iterable[int]] = ..., dry_run: _Optional[bool] = ..., if_round: _Optional[int] = ...) -> None: ...
 
 class FileRemoval(_message.Message):
     __slots__ = ("workflow", "handle", "directories", "size_bytes", "is_partial")
@@ -80,4 +81,4 @@ class FileRemoval(_message.Message):
     directories: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
     is_partial: bool
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: bool = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ...) -> None: ...

@@ -2,7 +2,8 @@ from ffd.proto.ffd.v1 import cluster_pb2 as _cluster_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -24,7 +25,7 @@ class RoleChange(_message.Message):
     changed: bool
     remaining: _containers.RepeatedCompositeFieldContainer[_cluster_pb2.RoleBinding]
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, changed: bool = ..., remaining: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, changed: _Optional[bool] = ..., remaining: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListRolesRequest(_message.Message):
     __slots__ = ("project", "subject", "skip")
@@ -42,7 +43,7 @@ class RoleList(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     roles: _containers.RepeatedCompositeFieldContainer[_cluster_pb2.RoleBinding]
     more: bool
-    def __init__(self, roles: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, roles: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class CanRequest(_message.Message):
     __slots__ = ("verb", "target", "project")
@@ -60,7 +61,7 @@ class Verdict(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     allowed: bool
     reason: str
-    def __init__(self, allowed: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, allowed: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AuditRequest(_message.Message):
     __slots__ = ("project", "user", "since_at_ms", "until_at_ms", "before", "limit")

@@ -2,7 +2,8 @@ from ffd.proto.ffd.v1 import workflows_pb2 as _workflows_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -30,7 +31,7 @@ class SetScheduleRequest(_message.Message):
     timetable: Timetable
     submission: _workflows_pb2.SubmitRequest
     force: bool
-    def __init__(self, name: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., submission: _Optional[_Union[_workflows_pb2.SubmitRequest, _Mapping]] = ..., force: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., submission: _Optional[_Union[_workflows_pb2.SubmitRequest, _Mapping]] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class ScheduleRequest(_message.Message):
     __slots__ = ("name", "project", "key", "at", "source", "params_json", "params_text", "force")
@@ -57,7 +58,7 @@ class ScheduleRequest(_message.Message):
     params_json: bytes
     params_text: _containers.ScalarMap[str, str]
     force: bool
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., at: _Optional[str] = ..., source: bool = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., force: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., at: _Optional[str] = ..., source: _Optional[bool] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class ListSchedulesRequest(_message.Message):
     __slots__ = ("project", "after")
@@ -124,7 +125,7 @@ class ScheduleSource(_message.Message):
     after: str
     code_commit: str
     runs_in_place: bool
-    def __init__(self, filename: _Optional[str] = ..., format: _Optional[str] = ..., source: _Optional[bytes] = ..., documents: _Optional[_Mapping[str, bytes]] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., no_cache: bool = ..., after: _Optional[str] = ..., code_commit: _Optional[str] = ..., runs_in_place: bool = ...) -> None: ...
+    def __init__(self, filename: _Optional[str] = ..., format: _Optional[str] = ..., source: _Optional[bytes] = ..., documents: _Optional[_Mapping[str, bytes]] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., no_cache: _Optional[bool] = ..., after: _Optional[str] = ..., code_commit: _Optional[str] = ..., runs_in_place: _Optional[bool] = ...) -> None: ...
 
 class SchedulePage(_message.Message):
     __slots__ = ("name", "project", "timetable", "owner", "paused", "next_at_ms", "last_workflow_id", "filename", "code", "history", "upcoming_at_ms", "warnings", "owner_display_name", "is_paused_by_user", "params_json", "priority", "digest", "source", "release")
@@ -166,7 +167,7 @@ class SchedulePage(_message.Message):
     digest: str
     source: ScheduleSource
     release: str
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., owner: _Optional[str] = ..., paused: _Optional[str] = ..., next_at_ms: _Optional[int] = ..., last_workflow_id: _Optional[int] = ..., filename: _Optional[str] = ..., code: _Optional[str] = ..., history: _Optional[_Iterable[_Union[ScheduleRun, _Mapping]]] = ..., upcoming_at_ms: _Optional[_Iterable[int]] = ..., warnings: _Optional[_Iterable[str]] = ..., owner_display_name: _Optional[str] = ..., is_paused_by_user: bool = ..., params_json: _Optional[bytes] = ..., priority: _Optional[int] = ..., digest: _Optional[str] = ..., source: _Optional[_Union[ScheduleSource, _Mapping]] = ..., release: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., owner: _Optional[str] = ..., paused: _Optional[str] = ..., next_at_ms: _Optional[int] = ..., last_workflow_id: _Optional[int] = ..., filename: _Optional[str] = ..., code: _Optional[str] = ..., history: _Optional[_Iterable[_Union[ScheduleRun, _Mapping]]] = ..., upcoming_at_ms: _Optional[_Iterable[int]] = ..., warnings: _Optional[_Iterable[str]] = ..., owner_display_name: _Optional[str] = ..., is_paused_by_user: _Optional[bool] = ..., params_json: _Optional[bytes] = ..., priority: _Optional[int] = ..., digest: _Optional[str] = ..., source: _Optional[_Union[ScheduleSource, _Mapping]] = ..., release: _Optional[str] = ...) -> None: ...
 
 class ScheduleList(_message.Message):
     __slots__ = ("schedules", "next")

@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -17,7 +18,7 @@ class SetSecretRequest(_message.Message):
     value: str
     mine: bool
     force: bool
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[str] = ..., mine: bool = ..., force: bool = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[str] = ..., mine: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class SecretRequest(_message.Message):
     __slots__ = ("project", "name", "mine", "user", "force")
@@ -31,7 +32,7 @@ class SecretRequest(_message.Message):
     mine: bool
     user: str
     force: bool
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., mine: bool = ..., user: _Optional[str] = ..., force: bool = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., mine: _Optional[bool] = ..., user: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class ListSecretsRequest(_message.Message):
     __slots__ = ("project", "after", "mine")
@@ -41,7 +42,7 @@ class ListSecretsRequest(_message.Message):
     project: str
     after: str
     mine: bool
-    def __init__(self, project: _Optional[str] = ..., after: _Optional[str] = ..., mine: bool = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., after: _Optional[str] = ..., mine: _Optional[bool] = ...) -> None: ...
 
 class SecretPage(_message.Message):
     __slots__ = ("project", "name", "updated_by", "updated_at_ms", "key_id", "problem", "warnings", "updated_by_display_name", "owner")

@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -85,7 +86,7 @@ class KeptOnClaim(_message.Message):
     path: str
     size_bytes: int
     is_deleted_with_run: bool
-    def __init__(self, claim: _Optional[str] = ..., path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., is_deleted_with_run: bool = ...) -> None: ...
+    def __init__(self, claim: _Optional[str] = ..., path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., is_deleted_with_run: _Optional[bool] = ...) -> None: ...
 
 class RunFiles(_message.Message):
     __slots__ = ("workflow", "handle", "directories", "size_bytes", "is_partial", "volume_claim", "cleaned_claims", "kept", "project")
@@ -107,7 +108,7 @@ class RunFiles(_message.Message):
     cleaned_claims: _containers.RepeatedScalarFieldContainer[str]
     kept: _containers.RepeatedCompositeFieldContainer[KeptOnClaim]
     project: str
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: bool = ..., volume_claim: _Optional[str] = ..., cleaned_claims: _Optional[_Iterable[str]] = ..., kept: _Optional[_Iterable[_Union[KeptOnClaim, _Mapping]]] = ..., project: _Optional[str] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ..., volume_claim: _Optional[str] = ..., cleaned_claims: _Optional[_Iterable[str]] = ..., kept: _Optional[_Iterable[_Union[KeptOnClaim, _Mapping]]] = ..., project: _Optional[str] = ...) -> None: ...
 
 class DiskUsage(_message.Message):
     __slots__ = ("runs", "run_count", "size_bytes", "is_partial", "has_claims", "kept_bytes", "is_kept_partial")
@@ -125,4 +126,4 @@ class DiskUsage(_message.Message):
     has_claims: bool
     kept_bytes: int
     is_kept_partial: bool
-    def __init__(self, runs: _Optional[_Iterable[_Union[RunFiles, _Mapping]]] = ..., run_count: _Optional[int] = ..., size_bytes: _Optional[int] = ..., is_partial: bool = ..., has_claims: bool = ..., kept_bytes: _Optional[int] = ..., is_kept_partial: bool = ...) -> None: ...
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunFiles, _Mapping]]] = ..., run_count: _Optional[int] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ..., has_claims: _Optional[bool] = ..., kept_bytes: _Optional[int] = ..., is_kept_partial: _Optional[bool] = ...) -> None: ...

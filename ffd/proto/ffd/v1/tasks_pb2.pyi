@@ -2,7 +2,8 @@ from ffd.proto.ffd.v1 import pages_pb2 as _pages_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -72,7 +73,7 @@ class ReportProgressReply(_message.Message):
     next_report_ms: int
     ignored: _containers.RepeatedScalarFieldContainer[str]
     stop_reason: str
-    def __init__(self, is_kept: bool = ..., next_report_ms: _Optional[int] = ..., ignored: _Optional[_Iterable[str]] = ..., stop_reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, is_kept: _Optional[bool] = ..., next_report_ms: _Optional[int] = ..., ignored: _Optional[_Iterable[str]] = ..., stop_reason: _Optional[str] = ...) -> None: ...
 
 class UpdateStatusRequest(_message.Message):
     __slots__ = ("rank", "status")
@@ -157,7 +158,7 @@ class TakeValueRequest(_message.Message):
     current: int
     label: str
     next_labels: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: bool = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ..., keeps_going: bool = ..., skips_spare_workers: bool = ..., has_failed: bool = ..., current: _Optional[int] = ..., label: _Optional[str] = ..., next_labels: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: _Optional[bool] = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ..., keeps_going: _Optional[bool] = ..., skips_spare_workers: _Optional[bool] = ..., has_failed: _Optional[bool] = ..., current: _Optional[int] = ..., label: _Optional[str] = ..., next_labels: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TakeValueReply(_message.Message):
     __slots__ = ("position", "stop_reason", "interrupted", "error", "revision")

@@ -4,7 +4,8 @@ from ffd.proto.ffd.v1 import schedules_pb2 as _schedules_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -20,7 +21,7 @@ class BlockUserRequest(_message.Message):
     FORCE_FIELD_NUMBER: _ClassVar[int]
     name: str
     force: bool
-    def __init__(self, name: _Optional[str] = ..., force: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class UserPage(_message.Message):
     __slots__ = ("name", "display_name", "is_blocked", "blocked_by", "blocked_at_ms", "token_expires_at_ms", "groups", "roles", "schedules", "workflows", "more", "changed", "warnings")
@@ -50,4 +51,4 @@ class UserPage(_message.Message):
     more: bool
     changed: bool
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., display_name: _Optional[str] = ..., is_blocked: bool = ..., blocked_by: _Optional[str] = ..., blocked_at_ms: _Optional[int] = ..., token_expires_at_ms: _Optional[int] = ..., groups: _Optional[_Iterable[str]] = ..., roles: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., schedules: _Optional[_Iterable[_Union[_schedules_pb2.SchedulePage, _Mapping]]] = ..., workflows: _Optional[_Iterable[_Union[_pages_pb2.WorkflowPage, _Mapping]]] = ..., more: bool = ..., changed: bool = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., display_name: _Optional[str] = ..., is_blocked: _Optional[bool] = ..., blocked_by: _Optional[str] = ..., blocked_at_ms: _Optional[int] = ..., token_expires_at_ms: _Optional[int] = ..., groups: _Optional[_Iterable[str]] = ..., roles: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., schedules: _Optional[_Iterable[_Union[_schedules_pb2.SchedulePage, _Mapping]]] = ..., workflows: _Optional[_Iterable[_Union[_pages_pb2.WorkflowPage, _Mapping]]] = ..., more: _Optional[bool] = ..., changed: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -3,7 +3,8 @@ from ffd.proto.ffd.v1 import pages_pb2 as _pages_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -92,7 +93,7 @@ class SubmitRequest(_message.Message):
     keep_checkpoints: bool
     command: str
     secrets: _containers.ScalarMap[str, str]
-    def __init__(self, source: _Optional[bytes] = ..., filename: _Optional[str] = ..., format: _Optional[str] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., project: _Optional[str] = ..., priority: _Optional[int] = ..., key: _Optional[str] = ..., base_dir: _Optional[str] = ..., dry_run: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., default_project: _Optional[str] = ..., no_cache: bool = ..., documents: _Optional[_Mapping[str, bytes]] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., submitter_env: _Optional[_Mapping[str, str]] = ..., doubt: _Optional[str] = ..., after: _Optional[str] = ..., from_run: _Optional[str] = ..., here: bool = ..., keep_checkpoints: bool = ..., command: _Optional[str] = ..., secrets: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, source: _Optional[bytes] = ..., filename: _Optional[str] = ..., format: _Optional[str] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., project: _Optional[str] = ..., priority: _Optional[int] = ..., key: _Optional[str] = ..., base_dir: _Optional[str] = ..., dry_run: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., default_project: _Optional[str] = ..., no_cache: _Optional[bool] = ..., documents: _Optional[_Mapping[str, bytes]] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., submitter_env: _Optional[_Mapping[str, str]] = ..., doubt: _Optional[str] = ..., after: _Optional[str] = ..., from_run: _Optional[str] = ..., here: _Optional[bool] = ..., keep_checkpoints: _Optional[bool] = ..., command: _Optional[str] = ..., secrets: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class SubmitShellRequest(_message.Message):
     __slots__ = ("submission", "idle", "ref", "project", "task", "item", "is_trial")
@@ -110,7 +111,7 @@ class SubmitShellRequest(_message.Message):
     task: str
     item: int
     is_trial: bool
-    def __init__(self, submission: _Optional[_Union[SubmitRequest, _Mapping]] = ..., idle: _Optional[str] = ..., ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., is_trial: bool = ...) -> None: ...
+    def __init__(self, submission: _Optional[_Union[SubmitRequest, _Mapping]] = ..., idle: _Optional[str] = ..., ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., is_trial: _Optional[bool] = ...) -> None: ...
 
 class SharedPlaces(_message.Message):
     __slots__ = ("ref", "places", "checkpoint")
@@ -150,7 +151,7 @@ class NeededFile(_message.Message):
     role: str
     python_minor: int
     may_appear: bool
-    def __init__(self, task: _Optional[str] = ..., path: _Optional[str] = ..., role: _Optional[str] = ..., python_minor: _Optional[int] = ..., may_appear: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., path: _Optional[str] = ..., role: _Optional[str] = ..., python_minor: _Optional[int] = ..., may_appear: _Optional[bool] = ...) -> None: ...
 
 class SubmitPart(_message.Message):
     __slots__ = ("header", "source")
@@ -215,7 +216,7 @@ class RunSource(_message.Message):
     params_json: bytes
     is_python: bool
     command: str
-    def __init__(self, filename: _Optional[str] = ..., format: _Optional[str] = ..., source: _Optional[bytes] = ..., documents: _Optional[_Mapping[str, bytes]] = ..., declared_params_json: _Optional[bytes] = ..., params_json: _Optional[bytes] = ..., is_python: bool = ..., command: _Optional[str] = ...) -> None: ...
+    def __init__(self, filename: _Optional[str] = ..., format: _Optional[str] = ..., source: _Optional[bytes] = ..., documents: _Optional[_Mapping[str, bytes]] = ..., declared_params_json: _Optional[bytes] = ..., params_json: _Optional[bytes] = ..., is_python: _Optional[bool] = ..., command: _Optional[str] = ...) -> None: ...
 
 class SubmitBatchRequest(_message.Message):
     __slots__ = ("entries",)
@@ -245,7 +246,7 @@ class GetRequest(_message.Message):
     ref: str
     project: str
     to_change: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., to_change: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., to_change: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("project", "name", "states", "by", "before", "limit", "archived", "since_at_ms", "until_at_ms", "outputs", "labels", "holds_gpus", "contains")
@@ -282,7 +283,7 @@ class ListRequest(_message.Message):
     labels: _containers.ScalarMap[str, str]
     holds_gpus: bool
     contains: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ..., archived: bool = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., outputs: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., holds_gpus: bool = ..., contains: _Optional[str] = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ..., archived: _Optional[bool] = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., outputs: _Optional[bool] = ..., labels: _Optional[_Mapping[str, str]] = ..., holds_gpus: _Optional[bool] = ..., contains: _Optional[str] = ...) -> None: ...
 
 class ListReply(_message.Message):
     __slots__ = ("workflows", "more")
@@ -290,7 +291,7 @@ class ListReply(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     workflows: _containers.RepeatedCompositeFieldContainer[_pages_pb2.WorkflowPage]
     more: bool
-    def __init__(self, workflows: _Optional[_Iterable[_Union[_pages_pb2.WorkflowPage, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, workflows: _Optional[_Iterable[_Union[_pages_pb2.WorkflowPage, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class TasksRequest(_message.Message):
     __slots__ = ("ref", "project", "after", "limit", "name")
@@ -312,7 +313,7 @@ class TasksReply(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     tasks: _containers.RepeatedCompositeFieldContainer[_pages_pb2.TaskPage]
     more: bool
-    def __init__(self, tasks: _Optional[_Iterable[_Union[_pages_pb2.TaskPage, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, tasks: _Optional[_Iterable[_Union[_pages_pb2.TaskPage, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class ItemsRequest(_message.Message):
     __slots__ = ("ref", "project", "task", "after", "limit", "history")
@@ -328,7 +329,7 @@ class ItemsRequest(_message.Message):
     after: int
     limit: int
     history: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ..., history: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ..., history: _Optional[bool] = ...) -> None: ...
 
 class ItemsReply(_message.Message):
     __slots__ = ("items", "more")
@@ -336,7 +337,7 @@ class ItemsReply(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     items: _containers.RepeatedCompositeFieldContainer[_pages_pb2.ItemPage]
     more: bool
-    def __init__(self, items: _Optional[_Iterable[_Union[_pages_pb2.ItemPage, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, items: _Optional[_Iterable[_Union[_pages_pb2.ItemPage, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class AttemptsRequest(_message.Message):
     __slots__ = ("ref", "project", "task", "item")
@@ -376,7 +377,7 @@ class ExplainRequest(_message.Message):
     item: int
     what_if: _containers.RepeatedScalarFieldContainer[str]
     brief: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., what_if: _Optional[_Iterable[str]] = ..., brief: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., what_if: _Optional[_Iterable[str]] = ..., brief: _Optional[bool] = ...) -> None: ...
 
 class CancelRequest(_message.Message):
     __slots__ = ("ref", "project", "key", "now", "if_round", "if_waiting")
@@ -392,7 +393,7 @@ class CancelRequest(_message.Message):
     now: bool
     if_round: int
     if_waiting: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., now: bool = ..., if_round: _Optional[int] = ..., if_waiting: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., now: _Optional[bool] = ..., if_round: _Optional[int] = ..., if_waiting: _Optional[bool] = ...) -> None: ...
 
 class CancelItemRequest(_message.Message):
     __slots__ = ("ref", "project", "key", "task", "item")
@@ -460,7 +461,7 @@ class RetryWithRequest(_message.Message):
     submitter_env: _containers.ScalarMap[str, str]
     continue_tasks: _containers.RepeatedScalarFieldContainer[str]
     item: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., may_lose: bool = ..., task: _Optional[str] = ..., keep_checkpoints: bool = ..., if_round: _Optional[int] = ..., submitter_env: _Optional[_Mapping[str, str]] = ..., continue_tasks: _Optional[_Iterable[str]] = ..., item: _Optional[int] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., may_lose: _Optional[bool] = ..., task: _Optional[str] = ..., keep_checkpoints: _Optional[bool] = ..., if_round: _Optional[int] = ..., submitter_env: _Optional[_Mapping[str, str]] = ..., continue_tasks: _Optional[_Iterable[str]] = ..., item: _Optional[int] = ...) -> None: ...
 
 class RestartRequest(_message.Message):
     __slots__ = ("ref", "project", "key", "task", "item", "document", "without", "pause", "if_round")
@@ -482,7 +483,7 @@ class RestartRequest(_message.Message):
     without: _containers.RepeatedScalarFieldContainer[str]
     pause: bool
     if_round: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., without: _Optional[_Iterable[str]] = ..., pause: bool = ..., if_round: _Optional[int] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., without: _Optional[_Iterable[str]] = ..., pause: _Optional[bool] = ..., if_round: _Optional[int] = ...) -> None: ...
 
 class Restarted(_message.Message):
     __slots__ = ("workflow", "handle", "state", "duplicate", "task", "restarted_count", "warnings", "checkpoints", "held_until_at_ms", "preemptions")
@@ -506,7 +507,7 @@ class Restarted(_message.Message):
     checkpoints: _containers.RepeatedScalarFieldContainer[str]
     held_until_at_ms: int
     preemptions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: bool = ..., task: _Optional[str] = ..., restarted_count: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., checkpoints: _Optional[_Iterable[str]] = ..., held_until_at_ms: _Optional[int] = ..., preemptions: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: _Optional[bool] = ..., task: _Optional[str] = ..., restarted_count: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., checkpoints: _Optional[_Iterable[str]] = ..., held_until_at_ms: _Optional[int] = ..., preemptions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryPage(_message.Message):
     __slots__ = ("workflow", "again", "again_count", "kept_count", "lost", "lost_checkpoints", "resumable", "warnings", "older_code", "continued", "is_unfinished", "work_queues")
@@ -534,7 +535,7 @@ class RetryPage(_message.Message):
     continued: _containers.RepeatedScalarFieldContainer[str]
     is_unfinished: bool
     work_queues: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ..., lost_checkpoints: _Optional[_Iterable[str]] = ..., resumable: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., older_code: _Optional[_Iterable[str]] = ..., continued: _Optional[_Iterable[str]] = ..., is_unfinished: bool = ..., work_queues: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ..., lost_checkpoints: _Optional[_Iterable[str]] = ..., resumable: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., older_code: _Optional[_Iterable[str]] = ..., continued: _Optional[_Iterable[str]] = ..., is_unfinished: _Optional[bool] = ..., work_queues: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryTaskPage(_message.Message):
     __slots__ = ("task", "state", "item_count", "total_count")
@@ -576,7 +577,7 @@ class ApproveRequest(_message.Message):
     reject: bool
     reason: str
     if_round: int
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., task: _Optional[str] = ..., reject: bool = ..., reason: _Optional[str] = ..., if_round: _Optional[int] = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., task: _Optional[str] = ..., reject: _Optional[bool] = ..., reason: _Optional[str] = ..., if_round: _Optional[int] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("ref", "project", "token", "version", "scope", "until_now", "send_position")
@@ -594,7 +595,7 @@ class WatchRequest(_message.Message):
     scope: str
     until_now: bool
     send_position: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., token: _Optional[str] = ..., version: _Optional[int] = ..., scope: _Optional[str] = ..., until_now: bool = ..., send_position: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., token: _Optional[str] = ..., version: _Optional[int] = ..., scope: _Optional[str] = ..., until_now: _Optional[bool] = ..., send_position: _Optional[bool] = ...) -> None: ...
 
 class StoryRequest(_message.Message):
     __slots__ = ("ref", "project", "token", "limit", "version")
@@ -634,7 +635,7 @@ class SetTagRequest(_message.Message):
     key: str
     tag: str
     remove: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., remove: bool = ...) -> None: ...
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., remove: _Optional[bool] = ...) -> None: ...
 
 class Tagged(_message.Message):
     __slots__ = ("workflow", "handle", "state", "duplicate", "preemptions", "previous", "unstored")
@@ -652,7 +653,7 @@ class Tagged(_message.Message):
     preemptions: _containers.RepeatedScalarFieldContainer[str]
     previous: str
     unstored: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: bool = ..., preemptions: _Optional[_Iterable[str]] = ..., previous: _Optional[str] = ..., unstored: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: _Optional[bool] = ..., preemptions: _Optional[_Iterable[str]] = ..., previous: _Optional[str] = ..., unstored: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SetDescriptionRequest(_message.Message):
     __slots__ = ("ref", "project", "key", "description")
