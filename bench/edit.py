@@ -60,7 +60,7 @@ def tasks_cpu_s(server: Daemon) -> float:
             if "supervisor" in command and str(server.state) in command:
                 fields = (process / "stat").read_text().rpartition(")")[2].split()
                 return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-        except (OSError, UnicodeDecodeError):  # The process has exited, or is not ours.
+        except OSError, UnicodeDecodeError:  # The process has exited, or is not ours.
             continue
     return 0.0
 

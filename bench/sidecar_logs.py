@@ -91,7 +91,7 @@ class Sidecars:
                             break
                         response.raise_for_status()
                         receipt = await response.json()
-                except (aiohttp.ClientError, OSError):
+                except aiohttp.ClientError, OSError:
                     retry_s = min(2 * retry_s or shipper.FIRST_RETRY_S, max(shipper.RETRY_S, quiet_s))
                     await asyncio.sleep((shipper.FINAL_RETRY_S if is_last else retry_s) * random.uniform(0.5, 1.5))
                     continue

@@ -119,7 +119,7 @@ async def report_use(address: str, token: str, rank: int) -> None:
         try:
             answer = await http.ask("POST", "/api/v1/task/use", json.dumps({"rank": rank, "use": sample}).encode())
             wait_ms = json.loads(answer.body)["wait_ms"] if answer.status == 200 else 60_000
-        except (OSError, EOFError):  # during the failover
+        except OSError, EOFError:  # during the failover
             wait_ms = 60_000
             http.cut()
 

@@ -91,7 +91,7 @@ class BusyClient:
 
         return DaemonPage(version="0", role="leader")
 
-    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[Any, None]:
+    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[Any]:
         from ffd.client.live_client import LivePage
         from ffd.core.pages import WorkflowPage
 

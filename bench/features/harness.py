@@ -164,7 +164,7 @@ class Harness:
     def _supervisor_pids(self) -> list[int]:
         try:
             return [self.server.supervisor_pid()]
-        except (FileNotFoundError, ValueError):  # It has not started yet.
+        except FileNotFoundError, ValueError:  # It has not started yet.
             return []
 
     def _wait_until_quiet(self) -> None:

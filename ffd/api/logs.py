@@ -256,7 +256,7 @@ async def _batches(
 def _next_buffered(receive: MemoryObjectReceiveStream[_Message]) -> _Message | None:
     try:
         return receive.receive_nowait()
-    except (anyio.WouldBlock, anyio.EndOfStream):
+    except anyio.WouldBlock, anyio.EndOfStream:
         return None
 
 

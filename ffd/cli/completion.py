@@ -62,7 +62,7 @@ def complete_run(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
                 runs = saved
             else:
                 runs = [(page.handle, page.state) for page in _ask_api(session, name)]
-    except (FfdError, OSError, UnicodeError):
+    except FfdError, OSError, UnicodeError:
         return []
     return [CompletionItem(handle, help=state) for handle, state in runs if handle.startswith(incomplete)]
 

@@ -286,7 +286,7 @@ class LazyGroup(click.Group):
             return exit_codes.USAGE
         except click.ClickException as error:
             return _report_usage_error(error)
-        except (click.Abort, KeyboardInterrupt):
+        except click.Abort, KeyboardInterrupt:
             return exit_codes.INTERRUPTED
         except FfdError as error:
             return _report_error(error, session)

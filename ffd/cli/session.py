@@ -202,7 +202,7 @@ class Session:
         return routing.has_no_daemon(self.config)
 
 
-def run_async(body: Callable[[], Awaitable[T]]) -> T:
+def run_async[T](body: Callable[[], Awaitable[T]]) -> T:
     """Run `body` on a fresh event loop."""
     import asyncio  # `anyio.run` would import anyio's backend, which takes a tenth of a short command's time.
 

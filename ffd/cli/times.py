@@ -29,7 +29,7 @@ class TimeType(click.ParamType[int]):
                 return max(0, round(datetime.fromisoformat(value).timestamp() * 1000))
             if not value.isdecimal():  # a bare number could be a year, a date or a Unix time
                 return max(0, terminal.now_ms() + self.sign * DurationType().convert(value, param, ctx))
-        except (ValueError, OverflowError, click.BadParameter):
+        except ValueError, OverflowError, click.BadParameter:
             pass
         raise click.BadParameter(f'"{value}": expected a duration such as 2h, or a time such as 2030-01-31T08:00')
 

@@ -254,7 +254,7 @@ class Connection:
                         group.start_soon(expect_prompt_answer, stream, KEEPALIVE_TIMEOUT_S)
                     try:
                         await sender.send(request)
-                    except (StreamTerminatedError, H2Error):  # the receiving side reports it
+                    except StreamTerminatedError, H2Error:  # the receiving side reports it
                         return
 
         try:

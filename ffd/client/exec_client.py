@@ -107,7 +107,7 @@ class ExecCalls:
                     if (token := await connection.tokens.token_async()) not in ("", presented):
                         await connection.call(ExecStub, "Renew", pb.RenewRequest(session=first.session))
                         presented = token
-                except (FfdError, OSError):  # The old token is still valid, or else the daemon ends the call.
+                except FfdError, OSError:  # The old token is still valid, or else the daemon ends the call.
                     await anyio.sleep(RENEW_RETRY_S)
 
         try:

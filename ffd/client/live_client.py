@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -34,7 +34,21 @@ LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
 }
 
 
-class LivePage(msgspec.Struct, Generic[R], frozen=True):
+class LivePage[
+    R: (
+        pages.WorkflowPage,
+        pages.TaskPage,
+        pages.ItemPage,
+        pages.NodePage,
+        pages.QueuePage,
+        pages.GpuPage,
+        pages.SharePage,
+        OverviewPage,
+        RackPage,
+        PlacementPage,
+        RunPage,
+    )
+](msgspec.Struct, frozen=True):
     """The current rows of a list, such as workflows or nodes, that `Client.live` is watching.
 
     Attributes:

@@ -133,7 +133,7 @@ def _seconds(value: Any, default_s: float) -> float:
     """Read a duration from the provider's response."""
     try:
         return min(float(value), MAX_DEVICE_WAIT_S) if float(value) > 0 else default_s
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return default_s
 
 

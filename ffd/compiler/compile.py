@@ -117,7 +117,7 @@ def compile_raw(
         if raw.storage is not UNSET:  # Every task gets a copy of `storage`, which counts toward the size limit.
             compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * _count_tasks(raw))
         return compiler.build(raw, default_name)
-    except (TooManyErrors, LimitExceeded):
+    except TooManyErrors, LimitExceeded:
         return None
 
 

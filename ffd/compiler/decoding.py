@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import inspect
@@ -20,8 +20,6 @@ from ffd.compiler.mistakes.foreign_fields import foreign_field_hint
 from ffd.core.expr import nearest
 from ffd.core.spec_rules.scalars import NUMBER, InvalidScalar
 from ffd.core.text import quote
-
-T = TypeVar("T", bound=raw.Raw)
 
 _DROP = object()  # Sentinel for an invalid value that must be removed.
 _KINDS: dict[type, tuple[type, ...]] = {
@@ -59,7 +57,7 @@ def read_document(mapping: Any, faults: Diagnostics) -> raw.RawDocument | None:
     return read_as(raw.RawDocument, mapping, (), faults)
 
 
-def read_as(kind: type[T], value: Any, path: Path, faults: Diagnostics) -> T | None:
+def read_as[T: raw.Raw](kind: type[T], value: Any, path: Path, faults: Diagnostics) -> T | None:
     """Convert `value` to the struct type `kind`, reporting and omitting invalid fields. Return None on failure."""
     try:
         return msgspec.convert(value, kind)

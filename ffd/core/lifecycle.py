@@ -10,11 +10,9 @@ Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from ffd.core.model import ItemState, TaskState, WorkflowState
-
-S = TypeVar("S", bound=str)
 
 WORKFLOW: Final[dict[tuple[str, str], WorkflowState]] = {
     ("accepted", "WorkflowStarted"): "running",
@@ -104,7 +102,7 @@ class IllegalTransition(AssertionError):
     """An event that is not allowed in the object's current state. This indicates a bug in a handler."""
 
 
-def advance(table: Mapping[tuple[str, str], S], state: S, trigger: str, who: str) -> S:
+def advance[S: str](table: Mapping[tuple[str, str], S], state: S, trigger: str, who: str) -> S:
     """Return the state that follows `state` on `trigger`.
 
     Raise `IllegalTransition` if the table has no such transition. `who` names the object in the error message.

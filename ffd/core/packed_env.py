@@ -13,18 +13,17 @@ keys, and passed to plugins and running tasks. The order of the entries is part 
 The functions take the `env` of a `Task`, a gang role or a `Launch`, also as JSON. Each `pack_` function returns
 entries for `with_entries`. Other code may pass on or compare a task's `env`, but never looks inside it.
 
+A value `V` of `env` is a `spec.Text` in a task, and a `str` once it has been evaluated.
+
 Do not add a key. A new field goes at the end of `spec.Task`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 import msgspec
-
-V = TypeVar("V")  # a value of `env`: `spec.Text` in a task, and `str` once it has been evaluated
-W = TypeVar("W")
 
 EntryKind = Literal[
     "variable",
@@ -85,37 +84,37 @@ def entry_kind(key: str) -> tuple[EntryKind, str]:
     return "variable", key
 
 
-def declared_variables(env: Mapping[str, V]) -> dict[str, V]:
+def declared_variables[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the variables that the workflow file lists under `env`."""
     return {key: value for key, value in env.items() if not key.startswith(_ALL)}
 
 
-def entry_values(env: Mapping[str, V]) -> Iterable[V]:
+def entry_values[V](env: Mapping[str, V]) -> Iterable[V]:
     """Return the values of the variables and the packed fields, for a search for paths or expressions."""
     return env.values()
 
 
-def map_values(env: Mapping[str, V], convert: Callable[[V], W]) -> dict[str, W]:
+def map_values[V, W](env: Mapping[str, V], convert: Callable[[V], W]) -> dict[str, W]:
     """Return a copy of `env` with `convert` applied to the value of each variable and packed field."""
     return {key: convert(value) for key, value in env.items()}
 
 
-def entry_value(env: Mapping[str, V], key: str) -> V | None:
+def entry_value[V](env: Mapping[str, V], key: str) -> V | None:
     """Return the written value behind a key of the evaluated `env`, or None if the evaluation added the key."""
     return env.get(key)
 
 
-def with_entries(env: Mapping[str, V], entries: Mapping[str, V]) -> dict[str, V]:
+def with_entries[V](env: Mapping[str, V], entries: Mapping[str, V]) -> dict[str, V]:
     """Return a copy of `env` with more variables or packed fields. A replaced entry keeps its position."""
     return {**env, **entries}
 
 
-def without_entries(env: Mapping[str, V], *kinds: EntryKind) -> dict[str, V]:
+def without_entries[V](env: Mapping[str, V], *kinds: EntryKind) -> dict[str, V]:
     """Return a copy of `env` without the entries of these kinds."""
     return {key: value for key, value in env.items() if entry_kind(key)[0] not in kinds}
 
 
-def program_variables(env: Mapping[str, V]) -> dict[str, V]:
+def program_variables[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the entries that become environment variables of the program."""
     return {key: value for key, value in env.items() if not key.startswith(_ONLY_FOR_WRAPPER)}
 
@@ -125,7 +124,7 @@ def needs_wrapper(env: Mapping[str, object]) -> bool:
     return any(key.startswith(_NEEDS_WRAPPER) for key in env)
 
 
-def _by_name(env: Mapping[str, V], prefix: str) -> dict[str, V]:
+def _by_name[V](env: Mapping[str, V], prefix: str) -> dict[str, V]:
     return {key.removeprefix(prefix): value for key, value in env.items() if key.startswith(prefix)}
 
 
@@ -137,30 +136,30 @@ def artifact_variable(name: str) -> str:
     return _ARTIFACT + name
 
 
-def pack_artifact(name: str, location: V) -> dict[str, V]:
+def pack_artifact[V](name: str, location: V) -> dict[str, V]:
     return {_ARTIFACT + name: location}
 
 
-def artifact_locations(env: Mapping[str, V]) -> dict[str, V]:
+def artifact_locations[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the `path` or `uri` of each artifact, by name."""
     return _by_name(env, _ARTIFACT)
 
 
-def artifact_location(env: Mapping[str, V], name: str) -> V | None:
+def artifact_location[V](env: Mapping[str, V], name: str) -> V | None:
     """Return the `path` or `uri` of an artifact, or None if the task has no such artifact."""
     return env.get(_ARTIFACT + name)
 
 
-def pack_destination(name: str, destination: V) -> dict[str, V]:
+def pack_destination[V](name: str, destination: V) -> dict[str, V]:
     return {_STORE + name: destination}
 
 
-def artifact_destinations(env: Mapping[str, V]) -> dict[str, V]:
+def artifact_destinations[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the destination of each artifact that is copied: its `to`, or "" for the blob store."""
     return _by_name(env, _STORE)
 
 
-def artifact_destination(env: Mapping[str, V], name: str) -> V | None:
+def artifact_destination[V](env: Mapping[str, V], name: str) -> V | None:
     """Return the `to` of an artifact, "" if it goes to the blob store, or None if it is not copied."""
     return env.get(_STORE + name)
 
@@ -168,11 +167,11 @@ def artifact_destination(env: Mapping[str, V], name: str) -> V | None:
 # ----------------------------------------------------------------------------------------------------------- inputs
 
 
-def pack_input(path: str, uris: V) -> dict[str, V]:
+def pack_input[V](path: str, uris: V) -> dict[str, V]:
     return {_INPUT + path: uris}
 
 
-def input_uris(env: Mapping[str, V]) -> dict[str, V]:
+def input_uris[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the source of each input, by path. It evaluates to a URI or to a JSON list of URIs."""
     return _by_name(env, _INPUT)
 
@@ -191,11 +190,11 @@ def metrics_key(field: MetricsField) -> str:
     return _METRICS + field
 
 
-def pack_metrics(field: MetricsField, value: V) -> dict[str, V]:
+def pack_metrics[V](field: MetricsField, value: V) -> dict[str, V]:
     return {_METRICS + field: value}
 
 
-def metrics_fields(env: Mapping[str, V]) -> dict[str, V]:
+def metrics_fields[V](env: Mapping[str, V]) -> dict[str, V]:
     """Return the fields of `metrics` that are set, by name."""
     return _by_name(env, _METRICS)
 
@@ -222,11 +221,11 @@ def python_request(env: Mapping[str, object]) -> str:
     return str(env.get(_PYTHON_REQUEST, ""))
 
 
-def pack_python_lock(lock: V) -> dict[str, V]:
+def pack_python_lock[V](lock: V) -> dict[str, V]:
     return {_PYTHON_LOCK: lock}
 
 
-def python_lock(env: Mapping[str, V]) -> V | None:
+def python_lock[V](env: Mapping[str, V]) -> V | None:
     """Return the lock file of the task's Python environment, if any. It evaluates to "URI SHA256"."""
     return env.get(_PYTHON_LOCK)
 
@@ -280,6 +279,6 @@ def pack_image_id(identity: str) -> dict[str, str]:
     return {_IMAGE_ID: identity}
 
 
-def image_id(env: Mapping[str, V]) -> V | None:
+def image_id[V](env: Mapping[str, V]) -> V | None:
     """Return what identifies the file of the task's `image`, or None unless it was submitted to run in Apptainer."""
     return env.get(_IMAGE_ID)

@@ -166,7 +166,7 @@ def parse_amount(resource: str, value: Any) -> int:
         scaled = number if resource in COUNTS or resource in BYTES else number * 1_000
         if 0 <= scaled <= MAX_AMOUNT and abs(scaled - round(scaled)) < 1e-6:
             return round(scaled)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     except InvalidScalar as error:
         raise Refusal(f"{resource[:80]}: {error.message}", field=field, hint=error.hint) from None

@@ -139,7 +139,7 @@ def columns(stream: TextIO) -> int:
         return 0
     try:
         return os.get_terminal_size(stream.fileno()).columns or 80
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80
 
 

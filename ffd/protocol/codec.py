@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import cache
 from types import NoneType
-from typing import Any, NamedTuple, TypeVar, get_args, get_origin
+from typing import Any, NamedTuple, get_args, get_origin
 
 import msgspec
 from google.protobuf.descriptor import FieldDescriptor
@@ -61,7 +61,6 @@ from ffd.protocol.shapes import (
     WatchPage,
 )
 
-S = TypeVar("S", bound=msgspec.Struct)
 Convert = Callable[[Any], Any]
 
 MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
@@ -201,7 +200,7 @@ def _arguments_of_each(values: Iterable[msgspec.Struct]) -> list[dict[str, Any]]
     return [_arguments(value) for value in values]
 
 
-def from_proto(kind: type[S], message: Any) -> S:
+def from_proto[S: msgspec.Struct](kind: type[S], message: Any) -> S:
     """Convert a protobuf message to a struct of type `kind`.
 
     Raises `Refusal` (`invalid`) if a field that should contain a JSON object is malformed.
@@ -256,7 +255,7 @@ def decode_object(data: bytes, field: str) -> dict[str, Any]:
 
 @cache
 def _plan(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
-    proto_fields = dict(MESSAGES[kind].DESCRIPTOR.fields_by_name)
+    proto_fields: dict[str, Any] = dict(MESSAGES[kind].DESCRIPTOR.fields_by_name)
     plan = []
     for info in msgspec.structs.fields(kind):
         as_json = f"{info.name}_json"
@@ -298,19 +297,10 @@ def _field(name: str, proto: FieldDescriptor) -> _Field:
     if proto.message_type is not None and proto.message_type.GetOptions().map_entry:
         return _Field(name, name, None, dict, False)
     if proto.message_type is None:
-        return _Field(name, name, None, tuple if _is_repeated(proto) else None, proto.containing_oneof is not None)
+        return _Field(name, name, None, tuple if proto.is_repeated else None, proto.containing_oneof is not None)
     struct = _STRUCTS[proto.message_type.full_name]
-    if _is_repeated(proto):
+    if proto.is_repeated:
         return _Field(
             name, name, _arguments_of_each, lambda values: tuple(from_proto(struct, each) for each in values), False
         )
     return _Field(name, name, to_proto, lambda value: from_proto(struct, value), True)
-
-
-def _is_repeated(proto: FieldDescriptor) -> bool:
-    """Return whether a protobuf field is repeated.
-
-    protobuf 6 deprecates `label`, but protobuf 5 does not have `is_repeated`.
-    """
-    is_repeated = getattr(proto, "is_repeated", None)
-    return proto.label == FieldDescriptor.LABEL_REPEATED if is_repeated is None else bool(is_repeated)

@@ -218,7 +218,6 @@ class DetailsCodec(StatusDetailsCodecBase):
     def decode(self, status: Status, message: str | None, data: bytes) -> errors_pb2.ErrorDetail | None:
         detail = errors_pb2.ErrorDetail()
         for packed in errors_pb2.Status.FromString(data).details:
-            if packed.Is(errors_pb2.ErrorDetail.DESCRIPTOR):
-                packed.Unpack(detail)
+            if packed.Unpack(detail):
                 return detail
         return None

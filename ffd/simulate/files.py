@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ffd._portable.user_files import read_limited, read_stream
 from ffd.compiler import DocumentLimits, Fault, render
@@ -24,7 +24,6 @@ from ffd.compiler.source import Parsed, parse_source, source_lines
 from ffd.errors import Refusal
 from ffd.simulate.diagnostics import FaultList, InvalidInput
 
-T = TypeVar("T", bound=Raw)
 STDIN = "-"
 MAGIC = b"\x1f\x8b"
 LINE_CHARS = 32 << 20  # maximum length of one line in a trace
@@ -90,7 +89,7 @@ def _open(path: str) -> io.BufferedReader:
     return cast(io.BufferedReader, sys.stdin.buffer if path == STDIN else Path(path).open("rb", START_BYTES))
 
 
-def read_mapping(path: str, kind: type[T], finish: Callable[[T, Diagnostics, Parsed], Any]) -> Any:
+def read_mapping[T: Raw](path: str, kind: type[T], finish: Callable[[T, Diagnostics, Parsed], Any]) -> Any:
     """Decode a YAML or JSON file into the struct type `kind`, pass it to `finish`, and return that call's result.
 
     The call is `finish(struct, errors, parsed_file)`. The struct omits any invalid fields, and `finish` can add its own

@@ -77,7 +77,7 @@ class _Reader:
         """Read one workflow. If the line is invalid, parse it again with source positions to locate the errors."""
         try:
             value = _decode(line)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             self._report_errors(line, number)
             return
         errors = self._add_workflow(value, Nowhere())

@@ -20,11 +20,9 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from itertools import count
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from anyio._backends._asyncio import CancelScope
-
-T = TypeVar("T")
 
 SPIN_LIMIT = 200_000  # more callbacks than this without the clock advancing indicate a busy loop (R2)
 
@@ -159,7 +157,7 @@ def ordered_scopes() -> Iterator[None]:
         CancelScope.__hash__ = original_hash  # type: ignore[method-assign]
 
 
-def simulate(main: Coroutine[Any, Any, T], seed: int = 0) -> T:
+def simulate[T](main: Coroutine[Any, Any, T], seed: int = 0) -> T:
     """Run a coroutine to completion on a new `SimLoop`, then close the loop and return the result."""
 
     def make_loop() -> SimLoop:

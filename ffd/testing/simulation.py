@@ -96,7 +96,7 @@ class World:
             try:
                 with anyio.fail_after(CALL_S):
                     return await work(self.process().daemon.engine)
-            except (Unavailable, TimeoutError, Crash):  # Crash means that the daemon died during the call
+            except Unavailable, TimeoutError, Crash:  # Crash means that the daemon died during the call
                 await asyncio.sleep(0.5)
             except Refusal as refusal:
                 if refusal.code != "storage_full":

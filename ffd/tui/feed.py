@@ -31,7 +31,7 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0  # backoff range for reconnection atte
 T = TypeVar("T")
 
 
-async def follow_all(streams: Sequence[AsyncGenerator[T, None]], show: Callable[[list[T]], None]) -> None:
+async def follow_all[T](streams: Sequence[AsyncGenerator[T]], show: Callable[[list[T]], None]) -> None:
     """Pass the newest value of each stream to `show`, once all have one and after every change."""
     values: dict[int, T] = {}
 
@@ -116,7 +116,7 @@ class Feed:
         self.lost_at_ms = self.lost_at_ms or self._now_ms()
         self._connected.clear()
 
-    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any], None]:
+    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any]]:
         """Yield the rows of a list, such as the workflows or nodes, each time they change.
 
         `kind` is the row type, e.g. `NodePage`. For a list of tasks or items, `where` names their workflow and task.
@@ -133,7 +133,7 @@ class Feed:
             except Unavailable as error:
                 await self._handle_stream_loss(error)
 
-    async def log(self, ref: str, task: str, cursor: str = "", **query: Any) -> AsyncGenerator[LogBatch, None]:
+    async def log(self, ref: str, task: str, cursor: str = "", **query: Any) -> AsyncGenerator[LogBatch]:
         """Stream logs from `Client.follow_log`, resuming after an outage without losing or repeating lines."""
         while True:
             await self._connected.wait()
@@ -146,7 +146,7 @@ class Feed:
             except Unavailable as error:
                 await self._handle_stream_loss(error)
 
-    async def events(self, ref: str) -> AsyncGenerator[EventBatch, None]:
+    async def events(self, ref: str) -> AsyncGenerator[EventBatch]:
         """Stream all of a workflow's events until the workflow ends, resuming after an outage."""
         token = "0.0"
         while True:

@@ -448,7 +448,7 @@ def drain_page(
             trial.release(*on_nodes(request, places, remaining))
             state.tenancy.discharge(victim.live.tenant, amounts_on(request, len(places), victim.running.models))
         restarts = _new_placements(state, trial, evicted)
-    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, restarts))
+    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, restarts, strict=False))
     return DrainPage(
         nodes=names,
         stops=stops,

@@ -179,7 +179,7 @@ def mixing(gang: Gang, nodes: Sequence[Node]) -> int:
 
 def least_mixing(gang: Gang, nodes: Sequence[Node]) -> int | None:
     asks = [role.resources for role in gang.roles for _ in range(role.replicas)]
-    usable = (each for each in permutations(nodes, len(asks)) if all(map(room, each, asks)))
+    usable = (each for each in permutations(nodes, len(asks)) if all(map(room, each, asks, strict=False)))
     return min((mixing(gang, each) for each in usable), default=None)
 
 

@@ -54,7 +54,7 @@ def write_table(table: Table) -> None:
             alike[tuple(table[script, sender, shell].values())].append(shell)
         rows += [[script, sender, ",".join(shells), *outcomes] for outcomes, shells in alike.items()]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    TABLE.write_text("".join(" ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows))
+    TABLE.write_text("".join(" ".join(map(str.ljust, row, widths, strict=False)).rstrip() + "\n" for row in rows))
 
 
 def shell_command(shell: str, directory: Path) -> list[str]:

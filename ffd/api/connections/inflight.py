@@ -13,15 +13,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TypeVar
 
 import anyio
 import msgspec
 
 from ffd.api.limits import ApiLimits, limit_exceeded
 from ffd.errors import Refusal, Unavailable
-
-T = TypeVar("T")
 
 
 class _Stream(msgspec.Struct, eq=False):
@@ -135,7 +132,7 @@ def _shutdown_error() -> Unavailable:
 
 
 @asynccontextmanager
-async def closing(pages: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
+async def closing[T](pages: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
     """Close an async iterator when the block exits, so that stopping early still releases its subscription."""
     try:
         yield pages

@@ -293,10 +293,10 @@ def _remove_stale(path: Path) -> None:
         probe.settimeout(1.0)
         try:
             probe.connect(str(path))
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             path.unlink(missing_ok=True)
             return
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             pass  # the backlog is full, so a process is listening
     raise PluginError(
         f"another daemon is already listening on unix:{path}",

@@ -153,7 +153,7 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
             with anyio.fail_after(STALL_S):
                 while len(piece) < PIECE_BYTES and (data := await request.content.readany()):
                     piece += data
-        except (OSError, HttpProcessingError):
+        except OSError, HttpProcessingError:
             raise Unavailable(_INTERRUPTED) from None
         yield bytes(piece)
 

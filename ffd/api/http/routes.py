@@ -103,7 +103,7 @@ class _Probe(msgspec.Struct):
 def _is_envelope(body: bytes) -> bool:
     try:
         return msgspec.json.decode(body, type=_Probe) != _Probe()
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False  # let the workflow parser report the error with its position
 
 

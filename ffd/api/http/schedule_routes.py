@@ -161,7 +161,7 @@ def _run_body(data: bytes | None) -> RunScheduleBody | None:
         return None
     try:
         fields = msgspec.json.decode(data.removeprefix(codecs.BOM_UTF8) or b"{}", type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     given = {name: fields[name] for name in RunScheduleBody.__struct_fields__ if isinstance(fields.get(name), dict)}
     if fields.keys() - set(RunScheduleBody.__struct_fields__) or (fields and not given):

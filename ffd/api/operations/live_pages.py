@@ -255,7 +255,7 @@ class RefreshThrottle:
         self._next_allowed_s = max(self._next_allowed_s, now_s) + took_s * busy_count / CPU_SHARE
 
 
-class Metered(Generator[Any, Any, None]):
+class Metered(Generator[Any, Any]):
     """An awaitable wrapper that measures a coroutine's CPU time.
 
     Each time the coroutine suspends or finishes, the `spend` callback receives the CPU seconds used since it resumed.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import asdict
@@ -26,7 +26,6 @@ from ffd.protocol.notice_shapes import KINDS_HINT, NOTICE_KINDS, NoticeDelivery,
 if TYPE_CHECKING:
     from ffd.plugins.event_sink import SinkSettings
 
-Stored = TypeVar("Stored")
 WISHES = "notify/"  # This and the next constant are the prefixes of the records' keys.
 DELIVERIES = "notified/"
 RUNS_COUNT = 1_000  # A wish for a further run replaces the oldest.
@@ -53,7 +52,7 @@ def delivery_key(sink: str, user: str) -> str:
     return identities.user_key(f"{DELIVERIES}{sink}/", user)
 
 
-def decode_record(record: bytes | None, kind: type[Stored]) -> Stored | None:
+def decode_record[Stored](record: bytes | None, kind: type[Stored]) -> Stored | None:
     """Decode a record. A damaged one counts as missing, until the next write replaces it."""
     try:
         return msgspec.json.decode(record, type=kind) if record else None

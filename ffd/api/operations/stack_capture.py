@@ -102,7 +102,7 @@ async def _probe(runtime: SupportsExec, attempt: AttemptId, replica: int, budget
             continue
         try:
             groups = msgspec.json.decode(data + output.stdout, type=list[StackGroup])
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except ValueError, msgspec.DecodeError, RecursionError:
             return [_problem(replica, f"the program that reads the stacks failed with exit code {output.exit_code}")]
         return [group for group in groups if group.members] or [_problem(replica, NO_PROCESS)]
     return [_problem(replica, "there is no Python 3.8 or newer on the image's PATH")]

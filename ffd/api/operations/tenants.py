@@ -8,7 +8,7 @@ other tenants are hidden, except as part of a common ancestor's totals (invarian
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,7 +21,6 @@ from ffd.errors import Refusal
 from ffd.views.quota_warnings import all_quota_warnings, unused_quotas
 
 ROOTS = ("/", "-")  # names for the root tenant; `-` is for URL paths, where `/` is a separator
-P = TypeVar("P", TenantPage, QuotaPage, SharePage)
 
 
 async def tenants(access: Access) -> list[TenantPage]:
@@ -45,7 +44,7 @@ async def shares(access: Access) -> list[SharePage]:
     return await _filter_visible(access, await access.engine.shares())
 
 
-async def _filter_visible(access: Access, pages: list[P]) -> list[P]:
+async def _filter_visible[P: (TenantPage, QuotaPage, SharePage)](access: Access, pages: list[P]) -> list[P]:
     if access.sees_all:
         return pages
     parents: dict[str, str] = {page.tenant: page.parent for page in await access.engine.tenants()}

@@ -49,7 +49,7 @@ def check(timetable: Timetable, now_ms: int) -> None:
         raise Refusal("the catch-up period must be between 0 and 31 days", field="catch_up_ms")
     try:
         ZoneInfo(zone if zone != "localtime" else "?")  # `localtime` could differ between head nodes
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         hint = did_you_mean(zone[:80], sorted(available_timezones())) or "use an IANA name such as Europe/Berlin"
         raise Refusal(f"unknown time zone {zone[:80]!r}", field="timezone", hint=hint) from None
     if timetable.on:

@@ -91,5 +91,5 @@ def _is_empty(path: str) -> bool:
     try:
         with os.scandir(path) as entries:
             return next(entries, None) is None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True

@@ -375,6 +375,6 @@ def _for_remote_user(warning: str) -> str:
     return MissingSecretWarning.about(name, f"secret {name} does not exist; store it with `ffd secret set {name}`")
 
 
-async def _read_files(work: Callable[..., T], *arguments: object) -> T:
+async def _read_files[T](work: Callable[..., T], *arguments: object) -> T:
     """Run `work` in a thread that does not count toward the daemon's shared pool, because users' files may stall."""
     return await anyio.to_thread.run_sync(work, *arguments, limiter=anyio.CapacityLimiter(1))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from ffd.daemon.backup.repository import Repository
     from ffd.host.config.settings import Settings
 
-T = TypeVar("T")
 
 config_option = click.option(
     "--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file."
@@ -153,7 +152,7 @@ def _settings(session: Session, config: str | None, state: str | None) -> Settin
     return settings
 
 
-def _run(settings: Settings, location: str, work: Callable[[Repository], Awaitable[T]]) -> T:
+def _run[T](settings: Settings, location: str, work: Callable[[Repository], Awaitable[T]]) -> T:
     """Run `work` on a backup location, and convert the errors of the file system."""
     from ffd.daemon.backup.repository import Repository
 

@@ -160,7 +160,7 @@ def python_field(tree: Tree) -> str:
     try:
         with open(Path(tree.root, "pyproject.toml"), "rb") as file:
             project = tomllib.loads(file.read(READ_BYTES).decode()).get("project")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         project = None
     is_project = isinstance(project, dict) and "pyproject.toml" in tree.files
     if is_project and "uv.lock" in tree.files:

@@ -147,7 +147,7 @@ class Handover:
         self._record = record
         try:
             state = await bootstrap.stored_state(self.settings)
-        except (KeyError, msgspec.MsgspecError):  # The daemon cannot load the state either, and explains why.
+        except KeyError, msgspec.MsgspecError:  # The daemon cannot load the state either, and explains why.
             return []
         workflows = sorted(state.workflows) if record.workflows is None else record.workflows
         return [state.workflows[each] for each in workflows if each in state.workflows]
@@ -341,9 +341,9 @@ def _still_suspended(record: Record, state: State) -> dict[int, int]:
 def _read(path: Path) -> Record | None:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Record)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return Record(obstacle=f"{path} cannot be read")
 
 

@@ -38,7 +38,7 @@ def has_no_daemon(config: Config) -> bool:
         return not embedded.is_listening(config.address.text)
 
 
-async def send(
+async def send[T](
     session: Session,
     work: Work[T],
     without_daemon: Callable[[], Awaitable[T]] | None = None,
@@ -83,7 +83,7 @@ async def skip() -> None:
     """Do nothing. Pass this as `without_daemon` if a request can be omitted when no daemon is running."""
 
 
-async def read_saved_state(session: Session, work: Work[T], notice: str) -> T:
+async def read_saved_state[T](session: Session, work: Work[T], notice: str) -> T:
     if not embedded.has_state(session.config):
         raise_no_daemon(session)
     if hint := runtime_choice.other_hosts_hint(session.config):
@@ -96,7 +96,7 @@ async def read_saved_state(session: Session, work: Work[T], notice: str) -> T:
         return result
 
 
-async def change_saved_state(session: Session, work: Work[T], may_create: bool) -> T:
+async def change_saved_state[T](session: Session, work: Work[T], may_create: bool) -> T:
     if not may_create and not embedded.has_state(session.config):
         raise_no_daemon(session)
     from ffd.cli.lifecycle import maintenance
@@ -116,7 +116,7 @@ async def change_saved_state(session: Session, work: Work[T], may_create: bool) 
         return result
 
 
-async def browse(session: Session, work: Callable[[Client, Config], Awaitable[T]]) -> T:
+async def browse[T](session: Session, work: Callable[[Client, Config], Awaitable[T]]) -> T:
     """Call `work` with a client and its configuration. The client keeps working when daemons start and stop."""
     if session.config.chosen or not embedded.has_state(session.config):
         return await send(session, lambda client: work(client, session.config))

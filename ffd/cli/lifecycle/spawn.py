@@ -86,7 +86,7 @@ def last_temporary(state_dir: str) -> Temporary | None:
     """
     try:
         return Temporary(**json.loads(Path(state_dir, TEMPORARY_FILE).read_bytes()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
 
 

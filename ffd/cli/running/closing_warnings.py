@@ -36,7 +36,7 @@ async def ended_tasks(client: Client, page: WorkflowPage) -> list[TaskPage] | No
     try:
         with anyio.fail_after(READ_S):
             return [task async for task in client.all_tasks(str(page.id))]
-    except (FfdError, TimeoutError):
+    except FfdError, TimeoutError:
         return None
 
 

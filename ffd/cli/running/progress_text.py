@@ -28,7 +28,7 @@ async def reasons(client: Client, board: WorkflowTracker) -> dict[str, str]:
     for row in board.in_state("ready")[:REASONS_COUNT]:
         try:
             by_task[row.name] = (await client.why(board.handle, row.name, brief=True)).headline
-        except (Refusal, Unavailable):
+        except Refusal, Unavailable:
             continue  # the task's state has changed, or the daemon is unavailable
     return by_task
 
@@ -39,7 +39,7 @@ async def start_blockers(client: Client, board: WorkflowTracker) -> dict[str, st
     for row in board.in_state("launching")[:REASONS_COUNT]:
         try:
             headline = (await client.why(board.handle, row.name, brief=True)).headline
-        except (Refusal, Unavailable):
+        except Refusal, Unavailable:
             continue
         if blocker := headline.partition(" cannot start yet: ")[2]:
             by_task[row.name] = blocker
@@ -50,7 +50,7 @@ async def storage_outage(client: Client) -> list[str]:
     """Fetch the lines that explain a stall on full storage. Return no lines if there is space."""
     try:
         page = await client.status()
-    except (Refusal, Unavailable):
+    except Refusal, Unavailable:
         return []
     if "storage full: " not in page.degraded:
         return []
@@ -70,7 +70,7 @@ async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
     for row in [row for row in board.in_state("running") if not row.fanout][:STEPS_COUNT]:
         try:
             pages = await client.items(board.handle, row.name, limit=1)
-        except (Refusal, Unavailable):
+        except Refusal, Unavailable:
             continue
         by_task[row.name] = formatting.progress(pages[0].progress) if pages else ""
     return by_task
@@ -88,7 +88,7 @@ async def sweeps(client: Client, board: WorkflowTracker) -> dict[str, list[str]]
         after = -1 if row.item_count <= ITEMS_COUNT else first - 1
         try:
             pages = await client.items(board.handle, row.name, after=after, limit=ITEMS_COUNT)
-        except (Refusal, Unavailable):
+        except Refusal, Unavailable:
             continue
         relevant = [page for page in pages if page.state == "running" or page.outputs]
         relevant.sort(key=lambda page: page.state != "running")

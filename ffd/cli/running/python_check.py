@@ -31,7 +31,7 @@ async def python_warnings(client: Client, source: Source, ref: str) -> tuple[str
         if not python or os.path.realpath(os.path.dirname(python)) == os.path.realpath(directory):
             return ()
         spec, programs = await client.spec(ref), set(os.listdir(directory))
-    except (FfdError, OSError):
+    except FfdError, OSError:
         return ()  # The workflow has been accepted, so its submission must not appear to fail.
     for task in (*spec["tasks"], *spec.get("finally_tasks", ())):
         if _uses_default_python(task, programs):

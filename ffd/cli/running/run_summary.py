@@ -219,7 +219,7 @@ async def _last_task_lines(
 async def _fetch_items(client: Client, page: WorkflowPage, row: Row, after: int = -1, limit: int = 1) -> list[ItemPage]:
     try:
         return await client.items(str(page.id), row.name, after=after, limit=limit)
-    except (Refusal, Unavailable):
+    except Refusal, Unavailable:
         return []  # print the summary even if the items cannot be fetched
 
 
@@ -228,6 +228,6 @@ async def _last_line(client: Client, page: WorkflowPage, row: Row, rank: int) ->
     try:
         async for batch in client.follow_log(str(page.id), row.name, ranks=(rank,), offset=-TAIL_BYTES, follow=False):
             data += b"".join(lines.data for lines in batch.lines)
-    except (Refusal, Unavailable):
+    except Refusal, Unavailable:
         return ""
     return terminal.cell(data.decode(errors="backslashreplace").rstrip().rpartition("\n")[2])

@@ -138,7 +138,7 @@ class LocalProxy:
             return body
         try:
             fields = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
-        except (msgspec.DecodeError, RecursionError):  # The daemon explains what is wrong.
+        except msgspec.DecodeError, RecursionError:  # The daemon explains what is wrong.
             return body
         if not match[1] and "from_run" not in fields:
             return body
@@ -164,7 +164,7 @@ class LocalProxy:
                 ssl=client_context("http/1.1") if address.is_tls else True,
                 proxy=proxy or None,
             )
-        except (aiohttp.ClientError, OSError):  # The error is not shown, because it may have HTTPS_PROXY's password.
+        except aiohttp.ClientError, OSError:  # The error is not shown, because it may have HTTPS_PROXY's password.
             raise self._target.left("cannot be reached") from None
 
     def _session(self, socket_path: str) -> aiohttp.ClientSession:
@@ -196,7 +196,7 @@ async def _relay(request: web.Request, upstream: aiohttp.ClientResponse) -> web.
         await response.prepare(request)
         async for data in upstream.content.iter_any():
             await response.write(data)
-    except (aiohttp.ClientError, OSError):
+    except aiohttp.ClientError, OSError:
         if request.transport is not None:
             request.transport.abort()  # A truncated download must not look complete.
     return response

@@ -198,7 +198,7 @@ def _compile_json(data: bytes, limits: DocumentLimits, name: str, given: Given |
         return None  # The file may have too many values. The full parser counts them exactly.
     try:
         raw = msgspec.json.decode(data, type=RawDocument)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     faults = check_task_count(raw, RootKeys(data), limits)
     if faults:

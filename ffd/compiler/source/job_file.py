@@ -54,7 +54,7 @@ def read_job(source: bytes, filename: str) -> JobFile | None:
         job = JobFile(parse_source(source, filename).mapping)
         job.options()
         return job
-    except (AttributeError, LookupError, TypeError, ValueError):  # A client can give this name to any file.
+    except AttributeError, LookupError, TypeError, ValueError:  # A client can give this name to any file.
         return None
 
 

@@ -186,7 +186,7 @@ def item_cache_key(
             encoded += encode(orders)
         if spec.request_fields and not spec.cache.key:
             encoded += encode(program(task.vertex_of(item).spec, "")[1])  # the shape of the item's own gang
-    except (ExprError, ValueError, OverflowError):
+    except ExprError, ValueError, OverflowError:
         return ""  # the item will fail at launch, or it has a value that cannot be encoded
     return blake2b(fingerprint.digest + encoded, digest_size=KEY_BYTES).hexdigest()
 

@@ -49,7 +49,7 @@ def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: Reads) 
         for argument in uncovered_arguments(spec)[:NOTED_ARGUMENTS_COUNT]:
             values.setdefault(argument.name, []).append(ExprContext(live, spec, item).render_json(argument.value))
         arguments = {name: _digest(value) for name, value in values.items()}
-    except (ExprError, ValueError, OverflowError):
+    except ExprError, ValueError, OverflowError:
         arguments = {}  # A hit evaluates only the key, so it does not fail for this.
     files = _submitted_versions(live, spec)
     submit_dir = (live.row.base_dir or live.row.submit_dir) if any(name.startswith("/") for name in reads) else ""
@@ -112,7 +112,7 @@ def _key_orders(live: LiveWorkflow, task: Task, item: int) -> dict[str, str]:
         arguments = ExprContext(live, task, item).render_json(task.with_)
         orders = [(name, key_lists(value)) for name, value in arguments.items()]
         return dict([(name, _digest(keys)) for name, keys in orders if keys][:NOTED_ARGUMENTS_COUNT])
-    except (ExprError, ValueError, OverflowError):
+    except ExprError, ValueError, OverflowError:
         return {}
 
 

@@ -88,7 +88,7 @@ def key_parts(
         digests = {**fingerprint.shared_parts}
         for kind, own in _digests(_item_parts(live, task, item, shared_files, reads_params)).items():
             digests[kind] = {**digests.get(kind, {}), **own}
-    except (ExprError, ValueError, OverflowError):
+    except ExprError, ValueError, OverflowError:
         return None
     snapshot = ""
     if "code" in digests:

@@ -33,7 +33,7 @@ def work_digest(live: LiveWorkflow, task: Task, item: int, evaluated_fields: lis
         version = task.cache.version if task.cache else ""
         command = _digest((program(task, ""), evaluated_fields, files, version, upstream_files))
         inputs = _digest((sdk_inputs, ExprContext(live, task, item).binding()))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return ""
     return f"{command}.{inputs}"
 

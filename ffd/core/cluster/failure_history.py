@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -41,7 +40,6 @@ PASSED_OVER = "passed-over"  # the kind of a failure that only moves the item's 
 
 ItemKey = tuple[int, str, int]  # (workflow, task, item)
 Device = tuple[str, tuple[int, ...]]  # (node, GPUs)
-_Key = TypeVar("_Key")
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -255,7 +253,7 @@ def _after_success(failure: Failure, gpus: Sequence[int]) -> Failure | None:
     return replace(failure, gpus=left, is_gpu_only=True) if left else None
 
 
-def _count(index: dict[_Key, Counter[Device]], key: _Key, device: Device, change: int) -> None:
+def _count[Key](index: dict[Key, Counter[Device]], key: Key, device: Device, change: int) -> None:
     counts = index.setdefault(key, Counter())
     counts[device] += change
     if not counts[device]:

@@ -10,14 +10,11 @@ from __future__ import annotations
 
 import codecs
 import zlib
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from ffd.core.spec import Spec
-
-_Files = TypeVar("_Files", bound=msgspec.Struct)  # a struct with the fields `source` and `documents`
 
 
 class SourceFiles(msgspec.Struct, frozen=True, array_like=True):
@@ -48,7 +45,7 @@ def source_of(spec: Spec) -> SourceFiles | None:
     return stored_in_utf8(msgspec.msgpack.decode(zlib.decompress(spec.source), type=SourceFiles))
 
 
-def stored_in_utf8(files: _Files) -> _Files:
+def stored_in_utf8[Files: msgspec.Struct](files: Files) -> Files:
     """Convert the stored files of a run or schedule to UTF-8. Releases up to 0.11.0 also stored UTF-16."""
     fields = asdict(files)
     documents = {path: _as_utf8(content) for path, content in fields["documents"].items()}

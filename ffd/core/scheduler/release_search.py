@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
-from typing import TypeVar
 
 from ffd.core.model import AttemptId, Place
 from ffd.core.role_request import RoleRequest
@@ -24,8 +23,6 @@ from ffd.core.scheduler.fit.fit_index import non_gpu_bottleneck_nodes
 from ffd.core.spec import Resources
 from ffd.core.state.allocations import AllocationEntry
 from ffd.core.state.apply import State
-
-T = TypeVar("T")
 
 
 class ReleaseCandidates:
@@ -71,7 +68,7 @@ def allocation_of(state: State, attempt: AttemptId) -> tuple[tuple[Place, ...], 
     return running.places, state.resources_of(attempt, live)
 
 
-def shortest_sufficient_prefix(
+def shortest_sufficient_prefix[T](
     row: Iterator[AttemptId],
     end: Callable[[AttemptId], None],
     trial: Callable[[], AbstractContextManager[object]],

@@ -126,7 +126,7 @@ def _from_text(text: str, kind: ParamType) -> Any:
         if kind == "float":
             return float(text)
         return msgspec.json.decode(text)
-    except (ValueError, KeyError, RecursionError, msgspec.DecodeError):
+    except ValueError, KeyError, RecursionError, msgspec.DecodeError:
         expected = _TYPE_NAMES.get(kind, "a JSON value")
         as_json = " as JSON" if kind in ("list", "map") else ""
         raise InvalidScalar(f"expected {expected}{as_json}, got {quote(text)}") from None

@@ -7,7 +7,7 @@ GIL in between. Do not compile this module with mypyc, because compiled loops do
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,6 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.spec_rows import MARK
 
-T = TypeVar("T")
 BATCH_SIZE: Final = 1_000  # item rows per batch
 LARGE_BYTES: Final = 1 << 20  # larger specs are decoded task by task to avoid blocking other threads
 EMPTY_ARRAY: Final = msgspec.msgpack.encode([])
@@ -73,7 +72,7 @@ def _decode_tasks(array: bytes | msgspec.Raw) -> tuple[Task, ...]:
     return tuple([_decode_task(task) for task in encoded_tasks])
 
 
-def view_and_free(view: Callable[[State], T], state: State) -> T:
+def view_and_free[T](view: Callable[[State], T], state: State) -> T:
     """Return `view(state)`, and then free the contents of `state`, which must not be used again.
 
     The objects are freed in batches so that a large workflow does not block other threads.

@@ -8,12 +8,11 @@ compiled.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 SHORT_LOOP_COUNT: Final = 1_000
 
 
-def interruptible(items: Collection[T]) -> Iterable[T]:
+def interruptible[T](items: Collection[T]) -> Iterable[T]:
     """Return `items` in a form whose iteration lets other threads run."""
     return items if len(items) <= SHORT_LOOP_COUNT else (item for item in items)

@@ -72,5 +72,5 @@ def _read_certificates(path: str) -> list[Certificate]:
 
     try:
         return x509.load_pem_x509_certificates(Path(path).read_bytes())
-    except (OSError, ValueError, x509.InvalidVersion):
+    except OSError, ValueError, x509.InvalidVersion:
         return []

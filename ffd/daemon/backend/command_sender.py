@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import TypeVar
 
 import anyio.to_thread
 import msgspec
@@ -59,8 +58,6 @@ from ffd.plugins.support.batch_order import batch_order
 
 CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Restart, Suspend, Resume, SetPriority, Approve)
 MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
-
-Redo = TypeVar("Redo", Retry, Restart)
 
 
 class CommandSender:
@@ -254,7 +251,7 @@ class CommandSender:
         return Done(answer.workflow, page.handle, page.state, answer.duplicate)
 
 
-async def _read_files(
+async def _read_files[Redo: (Retry, Restart)](
     term: LoadedTerm, command: Redo, row: Workflow, updated: Spec | None, attachment: Attachment | None
 ) -> tuple[Redo, Attachment | None]:
     """Check a run's files and record them again, because a retry or a restart asks for their current content."""

@@ -14,7 +14,7 @@ import os
 import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio.to_thread
 import msgspec
@@ -103,8 +103,6 @@ from ffd.views import overview, workflows
 from ffd.views.attempts import ItemLogs
 from ffd.views.overview import sees_nothing
 from ffd.views.shell_source import ShellSource, shell_source
-
-T = TypeVar("T")
 
 
 class DaemonEngine(TaskCalls, TenantReads):
@@ -543,12 +541,12 @@ class DaemonEngine(TaskCalls, TenantReads):
 
     def watch(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
-    ) -> AsyncGenerator[WatchPage, None]:
+    ) -> AsyncGenerator[WatchPage]:
         return watch_events(WatchPage, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
     def events(
         self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
-    ) -> AsyncGenerator[EventBatch, None]:
+    ) -> AsyncGenerator[EventBatch]:
         return watch_events(EventBatch, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
     async def raw_past_events(

@@ -14,7 +14,7 @@ from ffd.protocol.shapes import LAST_EVENTS
 
 async def watch_events(
     kind: type[P], term: LoadedTerm, scope: Scope, after: Position | None, follow: bool
-) -> AsyncGenerator[P, None]:
+) -> AsyncGenerator[P]:
     """Stream batches of the events in `scope`, starting after the event log position `after`.
 
     `kind` is the batch type, which determines the event format. Callers parse the client's resume token into

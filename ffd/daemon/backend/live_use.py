@@ -6,8 +6,6 @@ The reasons why attempts cannot start are also only in memory, and are added her
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from ffd.core.model import AttemptId
@@ -15,8 +13,6 @@ from ffd.core.pages import ItemPage, TaskPage, UsePage, UseValues
 from ffd.daemon.execution.measured_use import Totals
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.views.measured_use import use_pages
-
-P = TypeVar("P", TaskPage, ItemPage)
 
 
 def with_obstacles(term: LoadedTerm, workflow: int, pages: list[TaskPage]) -> list[TaskPage]:
@@ -32,7 +28,9 @@ def with_obstacles(term: LoadedTerm, workflow: int, pages: list[TaskPage]) -> li
     ]
 
 
-def with_use(term: LoadedTerm, workflow: int, pages: list[P], now_ms: int, *, by_rank: bool = False) -> list[P]:
+def with_use[P: (TaskPage, ItemPage)](
+    term: LoadedTerm, workflow: int, pages: list[P], now_ms: int, *, by_rank: bool = False
+) -> list[P]:
     """Return the pages with their `use`. With `by_rank`, that includes the current values of each replica of a gang."""
     if not term.ephemeral.use.replicas_count:
         return pages
@@ -42,7 +40,7 @@ def with_use(term: LoadedTerm, workflow: int, pages: list[P], now_ms: int, *, by
     ]
 
 
-def _with_use(term: LoadedTerm, workflow: int, page: P, now_ms: int, by_rank: bool) -> P:
+def _with_use[P: (TaskPage, ItemPage)](term: LoadedTerm, workflow: int, page: P, now_ms: int, by_rank: bool) -> P:
     if isinstance(page, ItemPage):
         attempt = AttemptId(workflow, page.task, page.item, page.attempt)
     elif page.fanout:

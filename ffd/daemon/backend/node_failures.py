@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 import anyio.lowlevel
 
@@ -20,7 +19,6 @@ from ffd.plugins.ports import Store
 from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 
 READ_ENTRIES = 500
-E = TypeVar("E")
 
 
 async def count_node_failures(term: LoadedTerm, store: Store, since_at_ms: int) -> list[NodeFailures]:
@@ -78,7 +76,7 @@ async def count_awaited_nodes(term: LoadedTerm, store: Store, since_at_ms: int) 
     return sorted(rows, key=lambda row: (-row.hang_count, row.node))
 
 
-async def _read_events(store: Store, after: tuple[int, int], kind: type[E]) -> AsyncIterator[tuple[int, E]]:
+async def _read_events[E](store: Store, after: tuple[int, int], kind: type[E]) -> AsyncIterator[tuple[int, E]]:
     """Yield the cluster's events of one kind with their times. A store that cannot search them returns all events."""
     while True:
         if supports(store, SupportsClusterEvents):

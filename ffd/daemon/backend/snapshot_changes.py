@@ -35,7 +35,7 @@ class SnapshotChanges:
                 try:
                     before = await anyio.to_thread.run_sync(file_versions, await blobs.read(project, old))
                     after = await anyio.to_thread.run_sync(file_versions, await blobs.read(project, new))
-                except (FfdError, OSError, zipfile.BadZipFile):
+                except FfdError, OSError, zipfile.BadZipFile:
                     return ""  # The older snapshot is deleted with its runs.
                 self._remembered[key] = _differences(before, after)
                 if len(self._remembered) > REMEMBERED_COUNT:

@@ -53,7 +53,7 @@ def _change_time(path: str) -> str:
                 for name in ("", *files)
             )
             changed_ns = max(os.stat(name).st_ctime_ns for name in names)
-    except (OSError, ValueError):  # ValueError: a value that only resembles an artifact path contains a NUL byte
+    except OSError, ValueError:  # ValueError: a value that only resembles an artifact path contains a NUL byte
         return ""
     return str(changed_ns // 1_000_000)
 

@@ -199,7 +199,7 @@ class Check:
                 chunks = Manifest.decode(await self._blobs.get(blob.key())).chunks
                 sizes = [await self._size_of(BlobId(blob.project, digest).key()) for digest, _ in chunks]
                 is_whole = sizes == [size for _, size in chunks]
-        except (Refusal, msgspec.DecodeError):
+        except Refusal, msgspec.DecodeError:
             is_whole = False
         if not is_whole:
             self.problems["blobs are missing or incomplete"].add(name)

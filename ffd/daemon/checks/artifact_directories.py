@@ -132,7 +132,7 @@ class ArtifactDirectories:
             return None
         try:
             works = self._works_at(live, task, launch, name)
-        except (ValueError, OverflowError):  # A value cannot be encoded.
+        except ValueError, OverflowError:  # A value cannot be encoded.
             return None
         if not works:
             return None

@@ -57,7 +57,7 @@ def current_digest(folder: str, path: str, limits: Limits) -> tuple[str, int]:
     try:
         statuses = _Hasher(limits).statuses(os.path.join(folder, path))
         digest = _remembered_digest(folder, path, limits, sha256(repr(statuses).encode()).digest())
-    except (OSError, Refusal):
+    except OSError, Refusal:
         return "", 0
     return digest, max((changed_ns for _, _, _, changed_ns in statuses), default=0) // 1_000_000
 

@@ -53,7 +53,7 @@ def changed_packages(note: str) -> ChangedReads:
             try:
                 if version is None or compare(Disk(directory), _file_of(entry), version) != "same":
                     changed.append(label)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 unchecked.append(label)
     return ChangedReads(tuple(changed), tuple(unchecked))
 

@@ -58,7 +58,7 @@ class WriteRecords:
     def load(self, key: tuple[object, ...]) -> Seen:
         try:
             return msgspec.json.decode(self._path(key).read_bytes(), type=Seen)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return {}
 
     @contextmanager

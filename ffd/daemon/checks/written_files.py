@@ -255,7 +255,7 @@ class WrittenFiles:
             for directory in note.data:
                 try:
                     data |= self._compare_data(note, directory, search, verdict_of)
-                except (FileNotFoundError, NotADirectoryError):
+                except FileNotFoundError, NotADirectoryError:
                     continue  # It may have held only old outputs.
                 except OSError:
                     data[directory] = None

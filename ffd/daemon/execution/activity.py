@@ -249,7 +249,7 @@ class Activity:
         asked_at_ms = self._now_ms()
         try:
             logged_ms = await optional.logged_at_ms(self._deps.logs, attempt, ranks)
-        except (OSError, FfdError):
+        except OSError, FfdError:
             return self._now_ms()
         if self._now_ms() - asked_at_ms > contact.stall_ms:  # The other attempts' logs have yet to catch up too.
             self._log_stall_ended_at_ms = self._now_ms()

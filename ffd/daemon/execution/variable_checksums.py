@@ -76,7 +76,7 @@ class VariableChecksums:
     def load(self, workflow: int) -> Checksums | None:
         try:
             return msgspec.json.decode((self._directory / str(workflow)).read_bytes(), type=Checksums)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
 

@@ -88,7 +88,7 @@ class VariableFiles:
         path = self._paths[workflow]
         try:
             return self.unsaved.get(workflow) or msgspec.json.decode(path.read_bytes(), type=dict[str, str])
-        except (OSError, ValueError, msgspec.DecodeError):
+        except OSError, ValueError, msgspec.DecodeError:
             message = f"cannot read the run's variables from {path}; cancel the run, and then use `ffd retry`"
             raise Unavailable(message) from None
 

@@ -119,7 +119,7 @@ class Relay:
     async def _try_save(self) -> bool:
         try:
             await self._save()
-        except (Unavailable, Refusal):  # the daemon is overloaded or its storage is full, which it reports itself
+        except Unavailable, Refusal:  # the daemon is overloaded or its storage is full, which it reports itself
             return False
         return True
 

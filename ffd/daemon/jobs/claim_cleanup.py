@@ -69,7 +69,7 @@ class ClaimCleanup:
             try:
                 with term.cleanup.step("claims"):
                     await self._clean(term)
-            except (FfdError, OSError):
+            except FfdError, OSError:
                 await self._deps.clock.sleep_ms(5 * POLL_MS)  # `ffd daemon status` shows the error.
 
     async def _clean(self, term: LoadedTerm) -> None:

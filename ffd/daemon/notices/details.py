@@ -168,7 +168,7 @@ class RunDetails:
             return [NO_LOG]
         try:
             chunk = await self._engine.logs.read(attempt, rank, -LOG_BYTES, LOG_BYTES)
-        except (FfdError, OSError):
+        except FfdError, OSError:
             return []
         # A read can begin, and the log of a running task can end, in the middle of a secret.
         data = chunk.data.partition(b"\n")[2] if chunk.offset else chunk.data

@@ -137,7 +137,7 @@ class Replay:
             return False
         try:
             normalized = State.load(stored, self._limits).rows_of(workflow)
-        except (KeyError, msgspec.MsgspecError):
+        except KeyError, msgspec.MsgspecError:
             return False
         return normalized == rows or normalized == _to_legacy_rows(rows, normalized)
 

@@ -254,7 +254,7 @@ class Publisher:
 
     async def watch(
         self, kind: type[P], scope: Scope, after: Position | None, has_ended: HasEnded, *, follow: bool = True
-    ) -> AsyncGenerator[P, None]:
+    ) -> AsyncGenerator[P]:
         """Yield batches (pages) of events: first past events from the event log, then new ones as they are committed.
 
         A stream for one workflow ends once the workflow has finished and all its events have been delivered.

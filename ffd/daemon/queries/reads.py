@@ -338,7 +338,7 @@ class Reads:
         return state
 
 
-def _cache_put(cache: OrderedDict[int, T], workflow: int, value: T, count: int) -> None:
+def _cache_put[T](cache: OrderedDict[int, T], workflow: int, value: T, count: int) -> None:
     cache[workflow] = value
     cache.move_to_end(workflow)
     if len(cache) > count:

@@ -162,7 +162,7 @@ class Runs:
             return page
         try:
             entries = await self._history.read_story((0, 0), page.id, MAX_LOG_ENTRIES)
-        except (Refusal, PluginError):  # one damaged archive file must not hide the other workflows
+        except Refusal, PluginError:  # one damaged archive file must not hide the other workflows
             return page
         ends = [event for entry in entries for event in entry.events if isinstance(event, ev.AttemptEnded)]
         if best:
@@ -183,7 +183,7 @@ class Runs:
             return None
         try:
             return await self._reads.read(page.id, lambda state: best_trial(state.workflows[page.id]))
-        except (Refusal, PluginError):  # it has just been deleted, or its archive file is damaged
+        except Refusal, PluginError:  # it has just been deleted, or its archive file is damaged
             return None
 
 

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class SizedCache(Generic[K, V]):
+class SizedCache[K, V]:
     """A cache that evicts the least recently used values once their sizes add up to more than `limit_bytes`."""
 
     def __init__(self, limit_bytes: int) -> None:

@@ -128,7 +128,7 @@ class ShippedSeries(SeriesFiles):
         """Return the attempts of a workflow that have a local file. This call blocks."""
         try:
             matches = map(FILE_NAME.fullmatch, os.listdir(f"{self._logs.root}/{workflow}"))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return set()
         return {AttemptId(workflow, match[1], int(match[2]), int(match[3])) for match in matches if match}
 

@@ -218,7 +218,7 @@ def read_file(path: str, start: int = 0, size: int = -1) -> bytes:
 def _version(path: str) -> tuple[int, int] | None:
     try:
         status = os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return status.st_size, status.st_mtime_ns
 

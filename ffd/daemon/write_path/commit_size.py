@@ -28,7 +28,7 @@ def _json_bytes(value: Any) -> int:
         return 0
     try:
         return len(msgspec.json.encode(value))
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return 0  # The core rejects such a value, so it is not stored.
 
 

@@ -61,7 +61,7 @@ def _source_tree_entry_points() -> dict[str, dict[str, str]]:
     path = Path(__file__).parents[3] / "pyproject.toml"
     try:
         project = tomllib.loads(path.read_text(encoding="utf-8")).get("project", {})
-    except (OSError, tomllib.TOMLDecodeError):
+    except OSError, tomllib.TOMLDecodeError:
         return {}
     if project.get("name") != DISTRIBUTION:
         return {}

@@ -165,7 +165,7 @@ class Search:
                 changed_ns = source.changed_ns(tree_root(name))
                 if not is_tree and source.file(name, 0) is None:
                     continue
-            except (OSError, ValueError):  # Most words name no file.
+            except OSError, ValueError:  # Most words name no file.
                 continue
             trees_count += is_tree
             if len(found.versions) >= PATHS_COUNT or (is_tree and trees_count > TREES_COUNT):

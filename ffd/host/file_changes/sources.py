@@ -271,7 +271,7 @@ def compare(source: Source, name: str, recorded: Version) -> Verdict:
             return "changed" if tree.count or tree.is_truncated else gone
         file = source.file(name, min(recorded.size, COMPARED_BYTES) if recorded.is_hashed else 0)
         return "changed" if file is None or recorded.differs_from(file) else "same"
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return gone
 
 

@@ -30,7 +30,7 @@ def read_submitted(path: str) -> SubmittedFile | None:
         if version.is_hashed:
             with open(path, "rb") as file:
                 content = file.read(HASHED_BYTES)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return SubmittedFile(path, version.size, version.modified_ns, version.sha256, content.startswith(b"#!"), content)
 

@@ -97,5 +97,5 @@ def decode_version(name: str, text: str) -> Version | None:
             return FileVersion(int(size), crc32=crc32, is_optional=is_optional)
         size, modified_ns = text.split("@")
         return FileVersion(int(size), int(modified_ns), is_optional=is_optional)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return None

@@ -142,7 +142,7 @@ class SourceStore:
     def load(self, workflow: int) -> Entry | None:
         try:
             return msgspec.json.decode(Path(self._entries_dir, str(workflow)).read_bytes(), type=Entry)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     def save(self, workflow: int, entry: Entry) -> None:

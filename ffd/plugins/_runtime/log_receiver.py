@@ -254,7 +254,7 @@ def _position_path(log: OpenLog) -> str:
 def _read_position(path: str) -> Position:
     try:
         return Position(*map(int, Path(path).read_bytes().split()))
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return Position()
 
 

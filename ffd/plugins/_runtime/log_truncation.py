@@ -257,7 +257,7 @@ def dropped_range(prefix: str) -> tuple[int, int]:
     try:
         with open(f"{prefix}.dropped", "rb") as file:
             start, end = map(int, file.read().split())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0, 0
     return start, end
 

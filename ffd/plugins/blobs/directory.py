@@ -167,14 +167,14 @@ class DirectoryBlobStore:
     def _stat(self, key: str) -> BlobInfo | None:
         try:
             status = os.stat(f"{self._root}/{key}")
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return BlobInfo(key, status.st_size, status.st_mtime_ns // 1_000_000) if stat.S_ISREG(status.st_mode) else None
 
     def _walk(self, directory: str) -> Iterator[BlobInfo]:
         try:
             names = os.listdir(self._root / directory)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         for name in names:
             if not name.startswith("."):  # such as the files that NFS leaves in place of deleted ones
@@ -188,7 +188,7 @@ def _read(path: Path, start: int, end: int | None) -> bytes | None:
             size = os.fstat(file.fileno()).st_size
             file.seek(start)
             return file.read(max(0, (size if end is None else min(end, size)) - start))
-    except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+    except FileNotFoundError, NotADirectoryError, IsADirectoryError:
         return None
 
 

@@ -10,7 +10,7 @@ import inspect
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, TypeGuard, cast
 
 import anyio.to_thread
 
@@ -23,8 +23,6 @@ from ffd.plugins import checksums, ports, replica_access
 from ffd.plugins.interfaces.degradation import Degradation, ListsDegradations
 from ffd.plugins.interfaces.search import SupportsHistoryTables
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
-
-Feature = TypeVar("Feature")
 
 
 class SupportsBatchSystem(Protocol):
@@ -161,7 +159,7 @@ class SupportsUnobserved(Protocol):
         """
 
 
-def supports(plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
+def supports[Feature](plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
     """Return whether a plugin, or its class, has the members that the Protocol `feature` defines.
 
     This function avoids `isinstance`, which in Python 3.12 and newer ignores members provided by `__getattr__`. Plugins

@@ -43,7 +43,7 @@ def inspect(path: str) -> LocalCopy | None:
     start, end = files.dropped_range(path)
     try:
         status = os.stat(f"{path}.log")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     size = status.st_size if stat.S_ISREG(status.st_mode) else 0
     dropped = (start, end) if start < end else (0, 0)
@@ -112,7 +112,7 @@ def attempts(root: str, workflow: int) -> set[AttemptId]:
 def _names(directory: str) -> list[str]:
     try:
         return os.listdir(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 
@@ -120,5 +120,5 @@ def _text(path: str) -> str:
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             return file.read()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""

@@ -22,7 +22,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
 
 import anyio
@@ -38,7 +38,6 @@ from ffd.plugins.logs.local_copy import LocalCopy
 from ffd.plugins.ports import Chunk
 from ffd.plugins.support.concurrency import for_each
 
-T = TypeVar("T")
 Replica = tuple[AttemptId, int]
 SEGMENT_BYTES = 512 << 10
 MIN_SEGMENT_BYTES = 64 << 10  # a smaller last segment is shipped again with the new bytes, to limit their number
@@ -476,7 +475,7 @@ def _segment_of(
     return Segment(start, end, before_at_ms, *dropped), Content(data, own_times, position)
 
 
-async def _retried(read: Callable[[], Awaitable[T]]) -> T:
+async def _retried[T](read: Callable[[], Awaitable[T]]) -> T:
     for _ in range(READ_TRIES_COUNT - 1):
         with contextlib.suppress(SegmentGone):
             return await read()

@@ -63,7 +63,7 @@ class Keyring:
 
         try:
             return self._ciphers[sealed.key_id].decrypt(sealed.nonce, sealed.ciphertext, context.encode()).decode()
-        except (KeyError, InvalidTag, ValueError):
+        except KeyError, InvalidTag, ValueError:
             return None
 
 

@@ -52,7 +52,7 @@ def decode(record: bytes) -> StoredSecret:
     """Decode a record. A damaged one becomes a secret that no key decrypts, so that it can be listed and replaced."""
     try:
         return msgspec.msgpack.decode(record, type=StoredSecret)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return StoredSecret(Sealed("", b"", b""), "", 0)
 
 

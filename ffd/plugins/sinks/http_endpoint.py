@@ -115,6 +115,6 @@ def _delay_ms(retry_after: str) -> float:
     try:
         is_number = retry_after.isdecimal()
         delay_s = float(retry_after) if is_number else parsedate_to_datetime(retry_after).timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0
     return max(0, min(delay_s * 1000, MAX_RETRY_AFTER_MS))

@@ -113,7 +113,7 @@ class KafkaSink:
             count, size_bytes = batch.record_count(), batch.size()
             try:
                 stored = await (await self._producer.send_batch(batch, self._topic, partition=partition))
-            except (MessageSizeTooLargeError, RecordListTooLargeError):
+            except MessageSizeTooLargeError, RecordListTooLargeError:
                 if count > 1:
                     self._batch_bytes = min(self._batch_bytes, size_bytes // 2)
                 raise Refusal("larger than the topic's max.message.bytes", code="limit") from None

@@ -109,7 +109,7 @@ class LossDetector:
             consumer.seek(partition, start)
             while await consumer.position(partition) < start + count:
                 records += (await consumer.getmany(timeout_ms=POLL_MS, max_records=count)).get(partition, [])
-        except (TopicAuthorizationFailedError, UnsupportedCodecError):
+        except TopicAuthorizationFailedError, UnsupportedCodecError:
             return []
         finally:
             consumer.pause(partition)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from ffd.errors import only_error
 
-T = TypeVar("T")
 
-
-async def for_each(work: Callable[[T], Awaitable[object]], values: Collection[T], workers_count: int) -> None:
+async def for_each[T](work: Callable[[T], Awaitable[object]], values: Collection[T], workers_count: int) -> None:
     """Await `work(value)` for each value, `workers_count` at a time. The first error cancels the rest and is raised."""
     if len(values) <= 1 and workers_count > 0:  # A task group costs more than most work.
         await anyio.lowlevel.checkpoint()  # Like a task group, let others run even if `work` never waits.

@@ -48,7 +48,7 @@ def uv_program() -> str:
         import uv  # only staged tasks need it
 
         return str(uv.find_uv_bin())
-    except (ImportError, FileNotFoundError):
+    except ImportError, FileNotFoundError:
         return ""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -54,7 +54,6 @@ DAY_MS = 86_400_000
 
 Opener = Callable[[], Awaitable[Store]]
 Check = Callable[[Opener], Coroutine[Any, Any, None]]
-E = TypeVar("E", bound=FfdError)
 
 
 @asynccontextmanager
@@ -80,7 +79,7 @@ async def lead(store: Store) -> Lease:
     return lease
 
 
-async def raises(kind: type[E], awaitable: Awaitable[object]) -> E:
+async def raises[E: FfdError](kind: type[E], awaitable: Awaitable[object]) -> E:
     """Assert that `awaitable` raises an error of type `kind`, and return the error."""
     try:
         await awaitable

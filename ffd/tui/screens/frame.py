@@ -143,7 +143,7 @@ class Frame(Screen[None], inherit_bindings=False):
         yield self._keys
         yield self._prompt
 
-    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any], None]:
+    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any]]:
         """Yield the rows of a list each time they change. See `Feed.live` for the arguments.
 
         The stream unsubscribes from the daemon while another screen covers this one.

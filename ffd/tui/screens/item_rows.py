@@ -33,7 +33,7 @@ class ItemRows(Rows):
         if self._reads_history:
             self.run_worker(self._follow_last_metrics())
 
-    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[Any], None]:
+    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[Any]]:
         async with aclosing(super()._pages(**query)) as updates:
             async for items in updates:
                 self._items = items

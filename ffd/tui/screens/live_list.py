@@ -113,13 +113,13 @@ class Rows(Vertical):
         self.table.forget()
         self.run_worker(self._follow(), exclusive=True, group="rows")
 
-    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[Any], None]:
+    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[Any]]:
         """Yield the rows each time they change."""
         async with aclosing(self.frame.live(self.listing.kind, *self._where, **query)) as updates:
             async for page in updates:
                 yield page.rows
 
-    def _streams(self, **query: Any) -> list[AsyncGenerator[Sequence[Any], None]]:
+    def _streams(self, **query: Any) -> list[AsyncGenerator[Sequence[Any]]]:
         """Subscribe to the current page, and then to the results of a search by name."""
         search = [self._pages(**query, contains=self._name_part)] if self._name_part else []
         return [self._pages(**query), *search]

@@ -305,7 +305,7 @@ async def _with_score(run: RunPage, client: Client) -> RunPage:
     return run
 
 
-async def _recent_runs(frame: Frame, **query: Any) -> AsyncGenerator[Sequence[RunPage], None]:
+async def _recent_runs(frame: Frame, **query: Any) -> AsyncGenerator[Sequence[RunPage]]:
     """Yield the runs with their progress and use."""
     scored: dict[tuple[int, int], RunPage] = {}  # the finished sweeps, by ID and round
     async with aclosing(frame.live(RunPage, **query)) as updates:
@@ -325,7 +325,7 @@ class RunRows(WorkflowRows):
     def __init__(self, **query: Any) -> None:
         super().__init__("RUN", NO_RUNS, drawn=RunTable, **query)
 
-    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[RunPage], None]:
+    async def _pages(self, **query: Any) -> AsyncGenerator[Sequence[RunPage]]:
         async with aclosing(_recent_runs(self.frame, **query)) as updates:
             async for rows in updates:
                 yield rows
@@ -354,12 +354,12 @@ class RunHistory(WorkflowRows):
         await self.feed.until_live()  # The user's name is known from then on.
         await super()._follow()
 
-    def _streams(self, **query: Any) -> list[AsyncGenerator[Sequence[Any], None]]:
+    def _streams(self, **query: Any) -> list[AsyncGenerator[Sequence[Any]]]:
         if self.is_mine and self.feed.caller is not None:
             query.setdefault("by", self.feed.caller.name)
         return [*super()._streams(**query), self._recent(query.get("by", ""))]
 
-    async def _recent(self, by: str) -> AsyncGenerator[Sequence[RunPage], None]:
+    async def _recent(self, by: str) -> AsyncGenerator[Sequence[RunPage]]:
         async with aclosing(_recent_runs(self.frame, by=by, limit=self._limit)) as updates:
             async for rows in updates:
                 yield rows

@@ -371,10 +371,10 @@ class Reference:
             for role, own in zip(job.ranks, job.models_with(model), strict=True):
                 needs = role.gpus, role.cpus, role.slices
                 rooms = (free[node.name] for node in nodes if not role.gpus or node.gpu_type == own)
-                room = next((room for room in rooms if all(map(int.__ge__, room, needs))), None)
+                room = next((room for room in rooms if all(map(int.__ge__, room, needs, strict=False))), None)
                 if room is None:
                     break
-                room[:] = map(int.__sub__, room, needs)
+                room[:] = map(int.__sub__, room, needs, strict=False)
             else:
                 return True
         return False

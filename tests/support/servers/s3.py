@@ -70,7 +70,7 @@ class S3Server(Server):
         try:
             for _ in range(2):
                 obstore.put(self.client(retry_config=retries), "ready", bytes(100_000))
-        except (BaseError, OSError):
+        except BaseError, OSError:
             return False
         return True
 

@@ -107,7 +107,7 @@ class PackingSearch:
         """List the ways to use one node. For a compact gang, `full` says how many replicas of each group fill it."""
         steps: dict[Pattern, Step] = {}
         for pattern, shares in patterns.items():
-            most = tuple(map(min, pattern, left))
+            most = tuple(map(min, pattern, left, strict=False))
             self._work_left -= 1
             if full is None:
                 steps.setdefault(most, (most, shares, partial))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,6 @@ from ffd.daemon.backend.diff.text_diff import Patches, clipped, excerpts
 from ffd.protocol.diff_shapes import ComparedRun, Difference, RunDiff, Unknown
 
 Kind = Literal["param", "definition", "file", "package", "image", "input", "variable", "attempts", "gpu"]
-Entry = TypeVar("Entry", Difference, Unknown)
 
 KINDS: tuple[Kind, ...] = get_args(Kind)  # in the order of the result
 DIFFERENCES_COUNT = 100  # listed for each kind
@@ -89,7 +88,7 @@ class Report:
         return RunDiff(a, b, tuple(differences), tuple(unknown), dict(+omitted), NEVER_SEEN)
 
 
-def _first(entries: dict[Entry, dict[str, None]], count: int) -> list[Entry]:
+def _first[Entry: (Difference, Unknown)](entries: dict[Entry, dict[str, None]], count: int) -> list[Entry]:
     """Return the first `count` entries, each with its tasks."""
     return [
         replace(entry, tasks=tuple(islice(tasks, TASKS_COUNT)), task_count=len(tasks))

@@ -145,7 +145,7 @@ class _InputEvaluator:
                 evaluated = ExprContext(self._live, role, item if item < len(task.items) else -1).string(text)
                 evaluated = resolved_input(evaluated, self._live.dag.spec.run_inputs)
                 found = evaluated_input_uris(path, evaluated, self._live.row.project)
-            except (ExprError, ValueError, OverflowError):
+            except ExprError, ValueError, OverflowError:
                 gap = "its expression has no value in one of the runs"
                 break
             uris.append([found] if isinstance(found, str) else found)

@@ -6,15 +6,13 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins._runtime.kubernetes.client.api import MAX_CONCURRENT_REQUESTS, Refused
 from ffd.plugins._runtime.kubernetes.client.health import Health
-
-T = TypeVar("T")
 
 
 class Retries:
@@ -53,7 +51,7 @@ class Retries:
         """Make a cleanup call. If it fails, retry it in the background, so that it delays nothing else."""
         try:
             await call()
-        except (PluginError, Refused, Unavailable):
+        except PluginError, Refused, Unavailable:
             self._spawn(self.until_done(call, kind))
 
 
@@ -65,7 +63,7 @@ async def gather_all(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
     _raise_first([outcome for outcome in await asyncio.gather(*calls, return_exceptions=True) if outcome is not None])
 
 
-async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[None]]) -> None:
+async def for_each[T](items: Iterable[T], call: Callable[[T], Awaitable[None]]) -> None:
     """Make a call for every item, as many at a time as the client has request slots. Raise errors like `gather_all`.
 
     A large gang then neither queues all its requests ahead of other tasks, nor prepares them all without yielding.

@@ -64,7 +64,7 @@ class Images(msgspec.Struct, frozen=True):
             if not image.startswith("/") and not os.path.exists(path):
                 path = self._reserve(path)
             status = os.stat(path)
-        except (OSError, ValueError):  # The task fails, unless the image appears before it starts.
+        except OSError, ValueError:  # The task fails, unless the image appears before it starts.
             return os.urandom(8).hex()
         return f"{status.st_mtime_ns}-{status.st_size}" if path == image else str(status.st_mtime_ns)
 

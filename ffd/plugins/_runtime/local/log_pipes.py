@@ -357,6 +357,6 @@ def read_capacity(root: str) -> int:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 return int(file.read(32))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return 0

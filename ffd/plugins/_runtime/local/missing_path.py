@@ -24,7 +24,7 @@ def missing_path_text(request: bytes) -> str:
             return f"the program {paths.program} does not exist"
         with open(os.open(paths.program, os.O_RDONLY | os.O_NONBLOCK), "rb") as program:
             line = program.readline(SHEBANG_BYTES)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return ""
     if not line.startswith(b"#!"):
         return ""

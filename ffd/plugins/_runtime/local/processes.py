@@ -82,7 +82,7 @@ def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
         if mark_of(pid) != mark:
             return False
         _pidfd_send_signal(fd, signum)
-    except (ProcessLookupError, PermissionError):  # The process exited or switched to another user.
+    except ProcessLookupError, PermissionError:  # The process exited or switched to another user.
         return False
     finally:
         os.close(fd)
@@ -96,7 +96,7 @@ def _signal_by_pid(pid: int, mark: str, signum: int) -> bool:
         if mark_of(pid) != mark or not process.is_running():
             return False
         os.kill(pid, signum)
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return False
     return True
 

@@ -116,7 +116,7 @@ class Allocations:
             directory = f"{self._directory}/{token}"
             try:
                 request = msgspec.json.decode(Path(directory, layout.REQUEST).read_bytes(), type=protocol.Request)
-            except (FileNotFoundError, NotADirectoryError):  # a daemon died while it created or deleted the directory
+            except FileNotFoundError, NotADirectoryError:  # a daemon died while it created or deleted the directory
                 shutil.rmtree(directory, ignore_errors=True)
                 continue
             workers = {each.host: each for each in load_workers(token, directory)}

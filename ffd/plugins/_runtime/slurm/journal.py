@@ -12,7 +12,6 @@ import os
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -22,10 +21,9 @@ from ffd.host.atomic_file import replace_file
 SPARE_LINES_COUNT = 4_096
 
 Key = tuple[AttemptId, int]
-T = TypeVar("T")
 
 
-class Journal(Generic[T]):
+class Journal[T]:
     """The values of type `kind` in the file `path`, which may be missing. Reading and writing may raise OSError."""
 
     def __init__(self, path: str, kind: type[T]) -> None:

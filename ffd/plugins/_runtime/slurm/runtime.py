@@ -427,7 +427,7 @@ class SlurmRuntime:
                 return True
             try:
                 workflow_directories.add_reference(self._runs_dir, workflow, artifact.path)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return True
             records = f"{self._runs_dir}/{CHECKSUMS_DIR}"
             return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)

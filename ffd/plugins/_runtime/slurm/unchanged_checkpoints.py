@@ -25,7 +25,7 @@ def has_saved_nothing(runs_dir: str, launch: Launch, rank: int, since_s: float) 
     try:
         directory, _ = directories_of(runs_dir, FileRequest(launch, rank, ".", from_checkpoint=True))
         return not os.path.lexists(directory) or _is_unchanged(directory, since_s)
-    except (OSError, Refusal):
+    except OSError, Refusal:
         return False
 
 

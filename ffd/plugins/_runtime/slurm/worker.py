@@ -270,7 +270,7 @@ class Worker:
         """Connect a task to the daemon's API. Without a daemon, the connection is closed at once."""
         try:
             await protocol.splice(Link(reader, writer), await self._dial(protocol.Tunnel()))
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             writer.close()
 
     async def _open(self, request: protocol.Open) -> None:

@@ -24,7 +24,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio.to_thread
 import msgspec
@@ -46,11 +46,10 @@ MAX_CHECK_GAP_S = 1.0
 OUTPUT_BYTES = 1_024
 OUTPUT_LINES_COUNT = 8
 
-T = TypeVar("T")
 _ids = itertools.count(1)
 
 
-async def on_shared_disk(work: Callable[..., T], *args: Any) -> T:
+async def on_shared_disk[T](work: Callable[..., T], *args: Any) -> T:
     """Run a file operation in a thread that nobody has to wait for, because a network file system can hang."""
     return await anyio.to_thread.run_sync(work, *args, abandon_on_cancel=True)
 
@@ -248,7 +247,7 @@ def read_lease(files: str) -> protocol.Hello | None:
     try:
         with open(f"{files}{layout.LEASE}", "rb") as file:
             return msgspec.json.decode(file.read(), type=protocol.Hello)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
 
 

@@ -200,7 +200,7 @@ def _decode_unverified(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
         return {}, {}
     try:
         header, claims = (msgspec.json.decode(urlsafe_b64decode(f"{part}=="), type=dict) for part in parts[:2])
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         return {}, {}
     return header, claims
 
@@ -236,7 +236,7 @@ def _decode(token: str, header: dict[str, Any], issuer: Issuer, keys: list[Key])
                 "request the token for this audience, with `resource` in `login_params` or Keycloak's Audience mapper; "
                 'if only the provider\'s ID tokens have an audience, set token = "id" in [[oidc.issuers]]',
             ) from None
-        except (jwt.PyJWTError, RecursionError):  # the library's messages may quote the token
+        except jwt.PyJWTError, RecursionError:  # the library's messages may quote the token
             raise rejected("it is malformed") from None
     return None
 

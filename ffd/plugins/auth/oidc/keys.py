@@ -73,7 +73,7 @@ def _parse_key(jwk: Any) -> Key | None:
         possible = ALGORITHMS_BY_KEY[jwk["kty"], jwk.get("crv", "")]
         algorithms = tuple(name for name in possible if jwk.get("alg", name) == name)
         public_key = jwt.PyJWK(jwk, algorithms[0]).key
-    except (jwt.PyJWTError, LookupError, TypeError, ValueError):
+    except jwt.PyJWTError, LookupError, TypeError, ValueError:
         return None
     return None if jwk["kty"] == "RSA" and public_key.key_size < MIN_RSA_BITS else Key(jwk, algorithms, public_key)
 

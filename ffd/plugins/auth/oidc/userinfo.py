@@ -109,6 +109,6 @@ class UserInfo:
             raise Unavailable(f"the identity provider answered {url} without a sub claim")
         try:
             msgspec.json.encode(body)
-        except (UnicodeError, RecursionError):
+        except UnicodeError, RecursionError:
             raise Unavailable(f"the identity provider answered {url} with claims that cannot be stored") from None
         return without_nulls(body)

@@ -19,7 +19,7 @@ async def resolve(name: str, timeout_s: float) -> list[str]:
     try:
         async with asyncio.timeout(timeout_s):
             found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (ValueError, socket.gaierror):  # The driver reports this, unless it first finds an error in the DSN.
+    except ValueError, socket.gaierror:  # The driver reports this, unless it first finds an error in the DSN.
         return []
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 

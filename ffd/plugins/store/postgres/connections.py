@@ -19,7 +19,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import asyncpg
 
@@ -63,7 +63,6 @@ DSN_OPTION_ERRORS = {
 BROKEN = (*errors.ERRORS, AttributeError)  # asyncpg can raise AttributeError after a connection is terminated.
 
 Connection = asyncpg.Connection
-T = TypeVar("T")
 
 
 class Server:
@@ -263,7 +262,7 @@ class Server:
             await asyncio.wait(self._cancellations)
 
 
-async def _first_to_accept(
+async def _first_to_accept[T](
     servers: Sequence[T], connect: Callable[[T], Coroutine[Any, Any, Connection]]
 ) -> tuple[T, Connection]:
     # If all servers fail, a wrong password or the like explains more than an unreachable server does.

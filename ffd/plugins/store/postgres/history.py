@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from ffd.core.model import Listing
 from ffd.errors import Refusal
@@ -15,8 +15,6 @@ from ffd.plugins.store.history.database import Row
 from ffd.plugins.store.history.migration import FINISHED_ROWS
 from ffd.plugins.store.postgres import schema
 from ffd.plugins.store.postgres.connections import Connection
-
-T = TypeVar("T")
 
 TABLES = """
 CREATE TABLE ffd.migrations(step text COLLATE "C" PRIMARY KEY, reached text NOT NULL);
@@ -89,7 +87,7 @@ class Writer(Reader):
             _log.warning("the daemon's role does not own ffd.lease, so it cannot lock out older standbys; stop them")
 
 
-async def unless_unstorable(search: Awaitable[T]) -> T | list[Listing]:
+async def unless_unstorable[T](search: Awaitable[T]) -> T | list[Listing]:
     """Return a search's result, or no match if a filter has a value that the database cannot store, such as a NUL."""
     try:
         return await search

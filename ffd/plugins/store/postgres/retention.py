@@ -134,7 +134,7 @@ async def drop_weeks(db: Connection) -> None:
         for week in [week for (week,) in await db.fetch(schema.WEEKS, "ffd.commits")][:-1]:
             if await db.fetchval(schema.LAST_OF_WEEK, week) < floor:
                 await _drop_partition(db, "commits", week)
-    except (asyncpg.LockNotAvailableError, asyncpg.InsufficientPrivilegeError):
+    except asyncpg.LockNotAvailableError, asyncpg.InsufficientPrivilegeError:
         pass  # The partition is in use or has another owner. This sweep deletes its rows, and a later one drops it.
 
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ffd.plugins.store.copying import TABLES as COLUMNS
 from ffd.plugins.store.history.database import Row
 from ffd.plugins.store.history.migration import FINISHED_ROWS
 from ffd.plugins.store.sqlite import schema
-
-T = TypeVar("T")
 
 # SQLite appends the primary key to every index, so each of them returns pages in ID order.
 TABLES = (
@@ -97,7 +95,7 @@ class BlockingWriter(BlockingReader):
         self._db.execute(EXCLUDE_OLDER_DAEMONS)
 
 
-def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never suspends."""
     try:
         work.send(None)

@@ -351,7 +351,7 @@ def _load_read_only(database: Path) -> Loaded:
         return load_live_state(db)
 
 
-def _copy_result(waiter: asyncio.Future[T], outcome: Future[T]) -> None:
+def _copy_result[T](waiter: asyncio.Future[T], outcome: Future[T]) -> None:
     if waiter.done():
         return  # The caller was cancelled.
     error = outcome.exception()

@@ -225,7 +225,7 @@ class Writer:
                 db.execute(
                     schema.PUT_LEASE, (new_row.epoch, holder, new_row.address, new_row.renewals, 1, new_row.locked)
                 )
-        except (sqlite3.Error, OSError):
+        except sqlite3.Error, OSError:
             self._candidate.missed()
             raise
         self._candidate.won(new_row)

@@ -224,7 +224,7 @@ class Api:
         return link
 
 
-def _decode(response: bytes, kind: type[T]) -> T:
+def _decode[T](response: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(response, type=kind)
     except msgspec.DecodeError as error:  # For example, a proxy responded with its sign-in page.

@@ -147,7 +147,7 @@ def token_expiry_s(access: Access) -> float | None:
         return None
     try:
         return float(msgspec.json.decode(base64.urlsafe_b64decode(f"{access.credential.split('.')[1]}=="))["exp"])
-    except (ValueError, LookupError, TypeError):  # The token is not a JWT, or it never expires.
+    except ValueError, LookupError, TypeError:  # The token is not a JWT, or it never expires.
         return None
 
 

@@ -9,14 +9,13 @@ from __future__ import annotations
 import base64
 import os
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 import yaml
 
 MAX_FILE_BYTES = 16 << 20
 SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
-T = TypeVar("T")
 
 
 class InvalidKubeconfig(Exception):
@@ -153,14 +152,14 @@ def _without_nulls(value: Any) -> Any:
     return [_without_nulls(element) for element in value] if isinstance(value, list) else value
 
 
-def _look_up(entries: Entries, kind: str, name: str, struct: type[T]) -> tuple[T, Path]:
+def _look_up[T](entries: Entries, kind: str, name: str, struct: type[T]) -> tuple[T, Path]:
     if (kind, name) not in entries:
         raise InvalidKubeconfig(f"the kubeconfig has no {kind} named {name!r}")
     value, path = entries[kind, name]
     return _convert(value, struct, f"{path}: {kind} {name}"), path.parent
 
 
-def _convert(value: Any, struct: type[T], where: str) -> T:
+def _convert[T](value: Any, struct: type[T], where: str) -> T:
     try:
         return msgspec.convert(value, struct)
     except msgspec.ValidationError as error:

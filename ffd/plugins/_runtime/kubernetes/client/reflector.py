@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 from urllib.parse import urlencode
 
 import msgspec
@@ -33,9 +33,6 @@ REVOKED_COUNT = 8  # An optional watch has lost its permission after this many d
 class HasMeta(Protocol):
     @property
     def metadata(self) -> Meta: ...
-
-
-T = TypeVar("T", bound=HasMeta)
 
 
 class ListMeta(msgspec.Struct, rename="camel"):
@@ -68,7 +65,7 @@ class Expired(Exception):
     """Raised when the resource version is too old to resume from, so the objects must be listed again."""
 
 
-class Reflector(Generic[T]):
+class Reflector[T: HasMeta]:
     """A cache of the Kubernetes objects under `path` that match `query`.
 
     The callback `tell(object, exists)` runs in order for each object that is added, modified or deleted.

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection
-from typing import TypeVar
 
 from ffd.core.model import Use
 from ffd.errors import FfdError
@@ -37,7 +36,6 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 _DENIED = "cannot see the devices that nodes offer through Dynamic Resource Allocation"
 _RETRY_S = 1.0  # Pause after the API server has failed to say whether it serves the API.
 
-Key = TypeVar("Key")
 
 _log = logging.getLogger(__name__)
 
@@ -228,7 +226,7 @@ class DeviceInventory:
                 self._on_change(node)
 
 
-def _index(index: dict[Key, set[str]], key: Key, uid: str, is_added: bool) -> None:
+def _index[Key](index: dict[Key, set[str]], key: Key, uid: str, is_added: bool) -> None:
     uids = index.setdefault(key, set())
     (uids.add if is_added else uids.discard)(uid)
     if not uids:

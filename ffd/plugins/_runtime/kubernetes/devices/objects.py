@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 
 from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Meta, Taint
@@ -14,7 +12,6 @@ PCIE_ROOT = "resource.kubernetes.io/pcieRoot"
 
 DeviceId = tuple[str, str, str]  # The names of the driver, the pool and the device.
 Value = str | bool | int
-T = TypeVar("T")
 
 
 class Attribute(KubeStruct, frozen=True, gc=False):
@@ -125,7 +122,7 @@ def qualified(name: str, driver: str) -> tuple[str, str]:
     return domain or driver, identifier
 
 
-def look_up(entries: dict[str, T], name: str, driver: str) -> T | None:
+def look_up[T](entries: dict[str, T], name: str, driver: str) -> T | None:
     """Find a device's attribute or capacity, whose name may or may not include the driver's domain."""
     domain, identifier = qualified(name, driver)
     return entries.get(f"{domain}/{identifier}") or (entries.get(identifier) if domain == driver else None)

@@ -132,7 +132,7 @@ class NodeLoss:
         """Return whether the API server responds. A watch takes over a minute to notice that the server hangs."""
         try:
             await self._api.call("GET", "/version", KubeStruct)
-        except (PluginError, Unavailable):
+        except PluginError, Unavailable:
             return False
         except Refused:
             pass  # A refusal is a response too.

@@ -131,7 +131,7 @@ class StuckPods:
             pod = await self.pods.read(replica.pod)
         except Refused as error:
             return error.status != 404  # Without permission to read the pod, the watch is the only evidence.
-        except (PluginError, Unavailable):
+        except PluginError, Unavailable:
             return False
         return classify_pod(pod, replica.is_delete_requested).stage != "ended"
 

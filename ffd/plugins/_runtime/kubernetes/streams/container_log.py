@@ -38,7 +38,7 @@ async def last_printed_ms(api: Api, pod_path: str) -> int | None:
     try:
         async with asyncio.timeout(PEEK_TIMEOUT_S), api.stream(f"{pod_path}/log", query, 0) as chunks:
             text = b"".join([chunk async for chunk in chunks])
-    except (PluginError, Refused, Unavailable, TimeoutError):
+    except PluginError, Refused, Unavailable, TimeoutError:
         return None
     if match := _TIMESTAMP.match(text):
         return int(datetime.fromisoformat(match[1].decode()).timestamp() * 1000)

@@ -31,7 +31,7 @@ def find_stale(runs_dir: str, workflow: int, artifacts: Sequence[Artifact]) -> t
         """Record a reference from `workflow` to the artifact, and return whether the artifact is unfit for reuse."""
         try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
             workflow_directories.add_reference(runs_dir, workflow, artifact.path)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return True  # Without the reference, the artifact could be deleted at any time.
         return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, checksums_dir)
 

@@ -99,7 +99,7 @@ class CudaHealth:
             return None
         try:
             saved = msgspec.json.decode(self._problem_path.read_bytes(), type=tuple[str, NodeProblem | None])
-        except (OSError, ValueError, msgspec.DecodeError):
+        except OSError, ValueError, msgspec.DecodeError:
             return None
         boot, problem = saved
         return problem if boot == boot_id() else None

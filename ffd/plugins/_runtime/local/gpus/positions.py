@@ -192,5 +192,5 @@ def _load(prefix: str) -> list[Held]:
     try:
         with open(f"{prefix}{SUFFIX}", "rb") as file:
             return msgspec.json.decode(file.read(), type=list[Held])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return []

@@ -299,5 +299,5 @@ def _numa(bus: str) -> int:
     """Return the NUMA node of a PCI address such as `00000000:07:00.0`, or -1 if it is unknown."""
     try:
         return int((PCI_DEVICES / bus.lower().removeprefix("0000") / "numa_node").read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return -1

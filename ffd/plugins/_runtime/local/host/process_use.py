@@ -74,7 +74,7 @@ def _read_stat(pid: int) -> Process | None:
         with open(f"{PROC}/{pid}/stat", "rb", buffering=0) as file:
             fields = file.read(4096).rpartition(b")")[2].split()  # from the third field, after the name
         return Process(int(fields[1]), int(fields[3]), sum(map(int, fields[11:15])), int(fields[21]))
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
 
 
