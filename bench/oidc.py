@@ -55,7 +55,7 @@ class Issuer(HTTPServer):
     def token(self, group_count: int) -> str:
         groups = ["team", *(str(uuid.uuid4()) for _ in range(group_count - 1))]
         claims = {"iss": self.url, "aud": "ffd", "sub": str(uuid.uuid4()), "exp": int(time.time()) + 3_600}
-        return jwt.encode({**claims, "groups": groups, "other_claims": "x" * 550}, self.key, "RS256")
+        return jwt.encode({**claims, "groups": groups, "other_claims": "x" * 550}, jwt.Key.load(self.key, "RS256"))
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -120,7 +120,7 @@ def test_token_with_invalid_claims_is_rejected(changes: dict[str, Any]) -> None:
 
 def test_token_with_wrong_signature_is_rejected() -> None:
     assert_rejected("unauthenticated", MINTER.verify, signed(claims(), bytes(32)))
-    assert_rejected("unauthenticated", MINTER.verify, jwt.encode(claims(), KEY * 2, algorithm="HS512"))
+    assert_rejected("unauthenticated", MINTER.verify, jwt.encode(claims(), jwt.Key.from_secret(KEY * 2, "HS512")))
     unsigned = jwt.encode(claims(), None, algorithm="none")
     assert_rejected("unauthenticated", MINTER.verify, unsigned)
     header, payload, _ = MINTER.mint(ATTEMPT, NOW_S + 60).split(".")
@@ -131,7 +131,7 @@ def test_token_with_wrong_signature_is_rejected() -> None:
 def test_key_rotation_keeps_existing_tokens_valid() -> None:
     old, new = TokenMinter(KEY, lambda: NOW_S), TokenMinter(b"n" * 32, lambda: NOW_S, [KEY])
     token = old.mint(ATTEMPT, NOW_S + 60)
-    without_id = jwt.encode(claims(), KEY, algorithm="HS256")
+    without_id = jwt.encode(claims(), jwt.Key.from_secret(KEY))
     assert new.verify(token) == ATTEMPT
     assert jwt.get_unverified_header(token)["kid"].startswith("ffd-")
     assert_rejected("unauthenticated", old.verify, new.mint(ATTEMPT, NOW_S + 60))
@@ -143,7 +143,7 @@ def test_jwt_with_foreign_key_id_is_passed_to_the_auth_plugin() -> None:
         async def authenticate(self, token: str, peer: str) -> Principal:
             return Principal(name=jwt.decode(token, options={"verify_signature": False})["sub"])
 
-    token = jwt.encode({"sub": "kim"}, KEY, algorithm="HS256", headers={"kid": "issuer-1"})
+    token = jwt.encode({"sub": "kim"}, jwt.Key.from_secret(KEY), headers={"kid": "issuer-1"})
     assert asyncio.run(Authenticator(Issuer(), MINTER).principal(f"Bearer {token}", "remote")).name == "kim"
 
 
@@ -185,12 +185,12 @@ def test_non_task_tokens_are_passed_to_the_auth_plugin() -> None:
     """OIDC tokens have three dot-separated parts, just like task tokens."""
     authenticator = Authenticator(AcceptAllAuth(), MINTER)
     for token in (
-        jwt.encode({"iss": "https://id.example.org", "aud": "ffd", "sub": "ann"}, bytes(32), algorithm="HS256"),
-        jwt.encode({"iss": "ffd", "aud": ["ffd.task", "x"]}, bytes(32), algorithm="HS256"),
+        jwt.encode({"iss": "https://id.example.org", "aud": "ffd", "sub": "ann"}, jwt.Key.from_secret(bytes(32))),
+        jwt.encode({"iss": "ffd", "aud": ["ffd.task", "x"]}, jwt.Key.from_secret(bytes(32))),
         "a.b.c", "..", "e30.e30.e30", "é.é.é", "x.W10.y", f"a.{'W' * 1_000}.c",
     ):  # fmt: skip
         assert asyncio.run(authenticator.principal(f"Bearer {token}", "remote")).name == token[:3]
-    forged = jwt.encode(claims(), bytes(32), algorithm="HS256")
+    forged = jwt.encode(claims(), jwt.Key.from_secret(bytes(32)))
     assert_rejected("unauthenticated", authenticator.principal, f"Bearer {forged}", "remote")
 
 

@@ -44,7 +44,7 @@ def hmac_with_public_key(issuer):
 
 
 def by_stranger(issuer, **headers):
-    return jwt.encode(issuer.claims(), STRANGER, "ES256", headers)
+    return jwt.encode(issuer.claims(), jwt.Key.load(STRANGER, "ES256"), headers=headers)
 
 
 def with_other_claims(issuer):

@@ -31,7 +31,9 @@ def test_set_output_returns_after_the_daemon_has_the_value(daemon: Daemon, task:
 def test_rotated_token_file_is_reread(daemon: Daemon, task: Task, tmp_path: Path) -> None:
     """Rotating the token interrupts neither calls nor the connection."""
     daemon.start()
-    first, second = (jwt.encode({"aud": ["ffd.task"], "number": number}, "k" * 32) for number in range(2))
+    first, second = (
+        jwt.encode({"aud": ["ffd.task"], "number": number}, jwt.Key.from_secret("k" * 32)) for number in range(2)
+    )
     path = tmp_path / "token"
     path.write_text(f"{first}\n")
     session = task.session(FFD_TOKEN="", FFD_TOKEN_FILE=str(path))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-BUILD = '#!/bin/sh\nmkdir -p build; echo "$1" > "build/$1-cp311-linux"; echo "build/$1-cp311-linux"\n'
+BUILD = '#!/bin/sh\nmkdir -p build; echo "$1" > "build/$1-cp314-linux"; echo "build/$1-cp314-linux"\n'
 FILES = {
     ".gitignore": "build/\ndist/\n",
     "CHANGELOG.md": "## 1.2.0\n\nReleased on 2020-02-03.\n",
@@ -46,7 +46,7 @@ def test_a_release_has_three_files_with_checksums_and_a_command_for_its_tag(tmp_
     assert (result.returncode, result.stdout) == (0, "dist/1.2.0\n")
     name = f"ffd-1.2.0-linux-{platform.machine()}"
     checked = shell(tmp_path / "dist/1.2.0", f"sha256sum --check SHA256SUMS; cat {name} {name}-image.tar")
-    verdicts = ["wheel-cp311-linux: OK", f"{name}: OK", f"{name}-image.tar: OK"]
+    verdicts = ["wheel-cp314-linux: OK", f"{name}: OK", f"{name}-image.tar: OK"]
     assert checked.stdout.splitlines() == [*verdicts, "binary", "image"]
 
     assert shell(tmp_path, "git tag").stdout == ""
@@ -62,7 +62,7 @@ def test_a_release_has_three_files_with_checksums_and_a_command_for_its_tag(tmp_
         ({"CHANGELOG.md": "## 1.2.0\n\n## 1.1.0\n\nReleased on 2020-01-01.\n"}, "", "no date for 1.2.0"),
         ({"tests/flaky.toml": '"a" = "b"\n'}, "", "lists a test"),
         ({"dev": BUILD + "echo >> CHANGELOG.md"}, "", "changed or untracked"),
-        ({"dev": BUILD.replace("311", "314")}, "", "PYTHON=python3.11 ./dev release"),
+        ({"dev": BUILD.replace("314", "315")}, "", "PYTHON=python3.14 ./dev release"),
         ({"dev": BUILD + COMMIT}, "", "changed during the build"),
         ({"dev": BUILD + '[ "$1" != image ] || { echo no image >&2; exit 69; }'}, "", "no image"),
     ],

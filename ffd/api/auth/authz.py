@@ -140,8 +140,7 @@ class TokenMinter:
         try:
             claims = jwt.decode(
                 token,
-                key,
-                algorithms=["HS256"],
+                jwt.Key.from_secret(key, "HS256"),
                 audience=self.AUDIENCE,
                 issuer=self.ISSUER,
                 leeway=0,

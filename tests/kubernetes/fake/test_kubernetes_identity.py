@@ -46,7 +46,7 @@ class Cluster:
 
 def token(key: str = "one", name: str = "", **changes: Any) -> str:
     claims = {"iat": time.time(), "exp": time.time() + 60, **CLAIMS, **changes}
-    return jwt.encode(claims, KEYS[key], algorithm="RS256", headers={"kid": name or key})
+    return jwt.encode(claims, jwt.Key.load(KEYS[key], "RS256"), headers={"kid": name or key})
 
 
 def make_verifier(cluster: Cluster) -> PodTokens:
@@ -58,7 +58,7 @@ def make_verifier(cluster: Cluster) -> PodTokens:
     [
         "a.b.c", token(aud=["ffd"]), token("two", "one"),
         token(**{"kubernetes.io": {"serviceaccount": {}}}), token()[:-4] + "AAAA",
-        jwt.encode({**CLAIMS, "iat": 1, "exp": 1 << 40}, "x" * 32, algorithm="HS256", headers={"kid": "one"}),
+        jwt.encode({**CLAIMS, "iat": 1, "exp": 1 << 40}, jwt.Key.from_secret("x" * 32), headers={"kid": "one"}),
     ],
 )  # fmt: skip
 def test_only_valid_pod_tokens_issued_for_ffd_are_accepted(bad: str) -> None:

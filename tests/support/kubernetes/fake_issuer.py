@@ -23,4 +23,4 @@ def grant(request: dict[str, Any]) -> dict[str, Any]:
     spec, now_s = request["spec"], int(time.time())
     claims = {"aud": spec["audiences"], "exp": now_s + 3_600, "iat": now_s, "iss": URL}
     claims["kubernetes.io"] = {"pod": spec["boundObjectRef"]}
-    return {"status": {"token": jwt.encode(claims, KEY, "ES256", {"kid": "fake"})}}
+    return {"status": {"token": jwt.encode(claims, jwt.Key.load(KEY, "ES256"), headers={"kid": "fake"})}}

@@ -81,7 +81,9 @@ class FakeIssuer(ThreadingHTTPServer):
     def token(self, headers=None, **changes):
         kid, (key, algorithm) = list(self.keys.items())[-1]
         payload = json.dumps(self.claims(**changes)).encode()
-        return jwt.api_jws.encode(payload, key, algorithm, {"kid": kid} if headers is None else headers)
+        return jwt.api_jws.encode(
+            payload, jwt.Key.load(key, algorithm), headers={"kid": kid} if headers is None else headers
+        )
 
     def wait_for_refreshes(self, count):
         with self.changed:

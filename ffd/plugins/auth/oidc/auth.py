@@ -218,8 +218,7 @@ def _decode(token: str, header: dict[str, Any], issuer: Issuer, keys: list[Key])
         try:
             return jwt.decode(
                 token,
-                key.public_key,
-                algorithms=key.algorithms,
+                jwt.Key.load(key.public_key, header["alg"]),
                 audience=issuer.audiences,
                 issuer=issuer.issuer,
                 # `check_claims` checks the times, against the injected clock.
