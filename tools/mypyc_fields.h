@@ -11,9 +11,7 @@
 #ifndef FFD_FIELDS_H
 #define FFD_FIELDS_H
 
-#define PY_SSIZE_T_CLEAN
 #include <Python.h>
-#include <structmember.h>
 
 #ifndef Py_GIL_DISABLED /* the cache is protected by the GIL */
 
@@ -32,7 +30,7 @@ __attribute__((noinline, unused)) static PyObject *ffd_lookup_field(FfdField *ca
         PyObject *found = _PyType_Lookup(type, name);
         if (found != NULL && Py_IS_TYPE(found, &PyMemberDescr_Type) && type->tp_version_tag != 0) {
             PyMemberDef *member = ((PyMemberDescrObject *)found)->d_member;
-            if (member->type == T_OBJECT_EX && member->flags == 0) {
+            if (member->type == Py_T_OBJECT_EX && member->flags == 0) {
                 PyObject *previous = cache->name;
                 *cache = (FfdField){type, type->tp_version_tag, member->offset, Py_NewRef(name)};
                 Py_XDECREF(previous);

@@ -32,8 +32,8 @@ OUTPUT = REPOSITORY / "dist/ffd"
 STDLIB = f"lib/python{PYTHON}"
 GLIBC_LIBRARY = re.compile(r"(lib(c|m|dl|pthread|rt|util|resolv)|ld-linux[\w-]*)\.so\.\d+")
 UNUSED_STDLIB = (
-    "config-*", "curses", "ensurepip", "idlelib", "lib2to3", "site-packages", "test", "tkinter", "turtle*",
-    "_curses*", "_test*", "_tkinter*", "nis.*", "readline.*", "__pycache__",
+    "config-*", "curses", "ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtle*",
+    "_curses*", "_test*", "_tkinter*", "readline.*", "__pycache__",
 )  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from tools.steps import Unavailable, cached, download
 
 PYTHON = "3.14"
+GCC = "16"
 GLIBC = "2.28"  # The oldest supported glibc. The build fails if any file needs a newer one.
 CONDA_PLATFORM = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 
@@ -18,13 +19,13 @@ def build_toolchain() -> Path:
     """Return the toolchain's directory."""
     if sys.platform != "linux" or platform.machine() not in CONDA_PLATFORM:
         raise Unavailable(f"this build works only on Linux, for {' or '.join(CONDA_PLATFORM)}")
-    return cached("toolchain", [PYTHON, GLIBC, platform.machine()], install_toolchain)
+    return cached("toolchain", [PYTHON, GCC, GLIBC, platform.machine()], install_toolchain)
 
 
 def install_toolchain(directory: Path) -> None:
     """Install a compiler that links against GLIBC, whichever glibc this machine has."""
     conda = CONDA_PLATFORM[platform.machine()]
-    conda_install(directory / "env", f"python={PYTHON}", f"gcc_impl_{conda}=13", f"sysroot_{conda}={GLIBC}")
+    conda_install(directory / "env", f"python={PYTHON}", f"gcc_impl_{conda}={GCC}", f"sysroot_{conda}={GLIBC}")
     for specs in directory.glob("env/lib/gcc/*/*/specs"):  # See `check_binaries` in build.py.
         specs.write_text(specs.read_text().replace(f"-rpath {directory}/env/lib", ""))
 

@@ -60,17 +60,7 @@ FILES = {
 # The runtime's libraries that uv and binary wheels expect every system to have.
 SYSTEM_LIBRARIES = ("libgcc_s.so.1", "libstdc++.so.6", "libz.so.1")
 # The parts of the standard library that no program of ffd uses in a task's container.
-UNUSED_IN_TASKS = (
-    "site-packages",
-    "distutils",
-    "pydoc_data",
-    "unittest",
-    "venv",
-    "sqlite3",
-    "_sqlite3",
-    "xml",
-    "xmlrpc",
-)
+UNUSED_IN_TASKS = ("site-packages", "pydoc_data", "unittest", "venv", "sqlite3", "_sqlite3", "xml", "xmlrpc")
 
 
 def main() -> None:
