@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import chdir, closing, contextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from unittest import mock
 
 import anyio
@@ -24,8 +24,6 @@ from ffd.client.client import Client
 from ffd.errors import FfdError
 from ffd.plugins._runtime.local.stops import descendants
 from ffd.plugins.auth.tokens import digest
-
-T = TypeVar("T")
 
 READS_COUNT = 3
 BATCH_COUNT = 500
@@ -109,7 +107,7 @@ class Harness:
             raise RuntimeError(f"GET {path}: {body.decode()}")
         return json.loads(body)
 
-    def call(self, function: Callable[[Client], Awaitable[T]], token: str = "") -> T:
+    def call[T](self, function: Callable[[Client], Awaitable[T]], token: str = "") -> T:
         """Call `function` with a gRPC client."""
 
         async def connected() -> T:

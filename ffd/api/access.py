@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import anyio
 import msgspec
@@ -70,10 +70,10 @@ from ffd.views import public_events, workflows
 OUTAGE_WAIT_S = 1.0  # how long `why` waits for a store that is known to be failing
 VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = (*get_args(WorkflowState), "waiting")  # `waiting` selects the running workflows that have had no attempt
-NodeCommand = TypeVar("NodeCommand", Cordon, Uncordon, Drain)
-Control = TypeVar(
-    "Control", Cancel, CancelItem, Suspend, Resume, Retry, Restart, SetPriority, Approve, SetTtl, Remove, RemoveFiles,
-    SetAfter, SetDescription, SetTag,
+type NodeCommand = Cordon | Uncordon | Drain
+type Control = (
+    Cancel | CancelItem | Suspend | Resume | Retry | Restart | SetPriority | Approve | SetTtl | Remove | RemoveFiles
+    | SetAfter | SetDescription | SetTag
 )  # fmt: skip
 
 

@@ -20,7 +20,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import DaemonPage
 
-T = TypeVar("T")
 Connect = Callable[[contexts.Config], Awaitable["Client"]]
 
 
@@ -138,7 +137,7 @@ class Session:
         async with await self.connect(config or self.config) as client:
             yield client
 
-    def call(self, work: Callable[[Client], Awaitable[T]], *, is_read_only: bool = False) -> T:
+    def call[T](self, work: Callable[[Client], Awaitable[T]], *, is_read_only: bool = False) -> T:
         """Run the async function `work` with a client, and return its result.
 
         Read-only work is repeated if the daemon exits before its first response.
@@ -147,7 +146,7 @@ class Session:
 
         return run_async(lambda: routing.send(self, work, is_read_only=is_read_only))
 
-    def read(self, work: Callable[[Client], Awaitable[T]], saved_notice: str = "") -> T:
+    def read[T](self, work: Callable[[Client], Awaitable[T]], saved_notice: str = "") -> T:
         """Call `work` with a client for read-only requests.
 
         If no daemon is running, the client reads the data that the last daemon saved on disk, and `saved_notice` is
@@ -160,7 +159,7 @@ class Session:
 
         return run_async(lambda: routing.send(self, work, read_saved_state, is_read_only=True))
 
-    def change(self, work: Callable[[Client], Awaitable[T]], may_create: bool = False) -> T:
+    def change[T](self, work: Callable[[Client], Awaitable[T]], may_create: bool = False) -> T:
         """Call `work` with a client, for a command that changes state.
 
         If no daemon is running, start a maintenance daemon, which saves the change but starts no tasks. The state
@@ -170,7 +169,7 @@ class Session:
 
         return run_async(lambda: routing.send(self, work, lambda: routing.change_saved_state(self, work, may_create)))
 
-    def browse(self, work: Callable[[Client, contexts.Config], Awaitable[T]]) -> T:
+    def browse[T](self, work: Callable[[Client, contexts.Config], Awaitable[T]]) -> T:
         """Call `work` with a client and its configuration, for a long-running viewer such as `ffd tui`.
 
         The client talks to the daemon while one is running, and reads the saved state at other times.

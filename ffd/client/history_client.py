@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TypeVar
 
 from ffd.client.connection import Connection
 from ffd.errors import Unavailable
@@ -20,7 +19,6 @@ from ffd.protocol.shapes import (
 )
 
 PAGE_COUNT = 1_000
-P = TypeVar("P", WatchPage, EventBatch)
 
 
 class HistoryCalls:
@@ -68,7 +66,7 @@ class HistoryCalls:
     def _watch_request(self, ref: str, token: str, project: str, follow: bool) -> pb.WatchRequest:
         return pb.WatchRequest(ref=ref, project=self._project, token=token, scope=project, until_now=not follow)
 
-    async def _events(self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
+    async def _events[P: (WatchPage, EventBatch)](self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
         request.send_position = True
         budget = self._connection.retry_budget(lasts=not request.until_now)
         while True:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -14,9 +13,9 @@ from ffd.errors import Unavailable
 from ffd.proto.ffd.v1.live_grpc import LiveStub
 from ffd.proto.ffd.v1.live_pb2 import LivePageRequest
 
-R = TypeVar(
-    "R", pages.WorkflowPage, pages.TaskPage, pages.ItemPage, pages.NodePage, pages.QueuePage, pages.GpuPage,
-    pages.SharePage, OverviewPage, RackPage, PlacementPage, RunPage,
+type LiveRow = (
+    pages.WorkflowPage | pages.TaskPage | pages.ItemPage | pages.NodePage | pages.QueuePage | pages.GpuPage
+    | pages.SharePage | OverviewPage | RackPage | PlacementPage | RunPage
 )  # fmt: skip
 
 LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
@@ -34,21 +33,7 @@ LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
 }
 
 
-class LivePage[
-    R: (
-        pages.WorkflowPage,
-        pages.TaskPage,
-        pages.ItemPage,
-        pages.NodePage,
-        pages.QueuePage,
-        pages.GpuPage,
-        pages.SharePage,
-        OverviewPage,
-        RackPage,
-        PlacementPage,
-        RunPage,
-    )
-](msgspec.Struct, frozen=True):
+class LivePage[R: LiveRow](msgspec.Struct, frozen=True):
     """The current rows of a list, such as workflows or nodes, that `Client.live` is watching.
 
     Attributes:
@@ -72,7 +57,7 @@ class LiveCalls:
     _connection: Connection
     _project: str
 
-    async def live(
+    async def live[R: LiveRow](
         self,
         kind: type[R],
         ref: str = "",

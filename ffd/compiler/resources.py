@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 from msgspec import UNSET
@@ -19,9 +19,6 @@ from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, Retry, Timeouts
 from ffd.core.spec_rules.limits import DocumentLimits
 from ffd.core.spec_rules.scalars import GPU_TYPE, InvalidScalar, cpu_millis, duration_ms, gpu_request, size_bytes
 from ffd.core.text import quote
-
-T = TypeVar("T")
-S = TypeVar("S", bound=msgspec.Struct)
 
 CAUSES = ("error", "oom", "timeout", "node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch")
 _DEFAULT_RETRY = Retry()
@@ -208,13 +205,13 @@ class ResourceReader:
     def _duration(self, raw: Any, path: Path, default_ms: int) -> int:
         return default_ms if raw is UNSET else self._read(duration_ms, raw, path, default_ms)
 
-    def _read(self, parse: Callable[[Any], T], raw: Any, path: Path, default: T) -> T:
+    def _read[T](self, parse: Callable[[Any], T], raw: Any, path: Path, default: T) -> T:
         try:
             return parse(raw)
         except InvalidScalar as error:
             self.faults.add(path, error.message, hint=error.hint)
             return default
 
-    def _share(self, value: S) -> S:
+    def _share[S: msgspec.Struct](self, value: S) -> S:
         shared: S = self._shared.setdefault(value, value)
         return shared

@@ -16,7 +16,7 @@ connection, and calls it from one task:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -25,8 +25,6 @@ from ffd.errors import Unavailable
 from ffd.plugins.support.export_settings import SinkSettings
 
 __all__ = ["Message", "PublicEvent", "RetryLater", "Sink", "SinkContext", "SinkSettings", "SinkTraits", "SinkType"]
-
-Receipts = TypeVar("Receipts", bound=msgspec.Struct)
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
@@ -60,7 +58,7 @@ class SinkContext(NamedTuple):
     stored: dict[str, Any] | None = None
     public_url: str = ""
 
-    def receipts(self, name: str, struct: type[Receipts]) -> Receipts:
+    def receipts[Receipts: msgspec.Struct](self, name: str, struct: type[Receipts]) -> Receipts:
         """Return a small struct in which a sink can note what its server acknowledged, to detect a loss later.
 
         Change it in place. The daemon saves it as JSON together with the cursor. It has its default values for a new

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
@@ -26,7 +26,6 @@ from ffd.errors import Refusal
 from ffd.plugins.support.pretend import MAX_NODES, parse_pretend
 from ffd.simulate.files import STDIN, read_mapping
 
-T = TypeVar("T")
 Name = Annotated[str, Meta(description="a name")]
 
 
@@ -140,7 +139,7 @@ class _FieldParser:
     def __init__(self, group: RawGroup, index: int, errors: Diagnostics) -> None:
         self._group, self._index, self._errors = group, index, errors
 
-    def __call__(self, field: str, parse: Callable[[object], T], missing: T) -> T:
+    def __call__[T](self, field: str, parse: Callable[[object], T], missing: T) -> T:
         value = getattr(self._group, field)
         if value is UNSET:
             return missing

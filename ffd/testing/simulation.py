@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 
@@ -37,7 +37,6 @@ from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.testing.ledger import Ledger
 from ffd.testing.simloop import SimLoop
 
-T = TypeVar("T")
 TICK_S = 1e-6  # added to deadlines so that rounding never makes a timer fire early
 CALL_S = 20.0  # a simulated client's timeout for one call
 
@@ -87,7 +86,7 @@ class World:
                 return process
         raise Unavailable("no daemon is the leader")
 
-    async def call(self, work: Callable[[DaemonEngine], Awaitable[T]]) -> T:
+    async def call[T](self, work: Callable[[DaemonEngine], Awaitable[T]]) -> T:
         """Call `work` with the engine of the leading daemon, retrying until that daemon responds.
 
         A request may therefore arrive more than once. Idempotency keys make this safe.

@@ -15,7 +15,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 2.0  # interval between health checks
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0  # backoff range for reconnection attempts
-T = TypeVar("T")
 
 
 async def follow_all[T](streams: Sequence[AsyncGenerator[T]], show: Callable[[list[T]], None]) -> None:
@@ -171,7 +170,7 @@ class Feed:
         """Wait until the daemon is reachable."""
         await self._connected.wait()
 
-    async def ask(self, call: Callable[[Client], Awaitable[T]]) -> T:
+    async def ask[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
         """Make one API call. During an outage, raise the last connection error immediately."""
         if self.error is not None:
             raise self.error

@@ -16,9 +16,7 @@ import ssl
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, NoReturn, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, NoReturn, cast
 
 RECEIVE_BYTES = 256 << 10
 _SESSION = ("_sslobj", "_incoming", "_outgoing")  # the attributes of asyncio's TLS protocol that the thread takes
@@ -91,7 +89,7 @@ class LentConnection:
         for name, value in zip(_SESSION, session, strict=True):
             setattr(self._tls, name, value)
 
-    async def _run(self, work: Callable[[Any], T], argument: object) -> T:
+    async def _run[T](self, work: Callable[[Any], T], argument: object) -> T:
         if not self._is_intact:
             raise ConnectionAbortedError
         self._is_intact = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 from aiohttp import web
@@ -14,8 +14,6 @@ from ffd.api.http import schemas
 from ffd.api.server_context import ServerContext
 from ffd.core.pages import Page
 
-P = TypeVar("P", bound=Page)
-T = TypeVar("T")
 JSON_TYPE = "application/json"
 BINARY_TYPE = "application/octet-stream"
 PREFIX = "/api/v1"
@@ -38,13 +36,13 @@ class Call(NamedTuple):
     wait_ms: int = 0  # the length of a long poll, from the Prefer header
     is_preferred: bool = False  # whether the Prefer header names the route's `preference`
 
-    async def shared(self, question: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
+    async def shared[T](self, question: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
         """Call `compute`, unless the request has `Prefer: shared` and `SharedAnswers` has a recent answer."""
         if self.is_preferred:
             return await self.server.shared_answers.get(self.access, question, compute)
         return await compute()
 
-    def truncate(self, pages: list[P], size: int) -> tuple[list[P], bool]:
+    def truncate[P: Page](self, pages: list[P], size: int) -> tuple[list[P], bool]:
         """Truncate a list of results (`pages`) to fit in `limits.reply_bytes`, always keeping the first entry.
 
         Returns `(entries, has_more)`. `has_more` tells the client to request more results. It is true if entries were

@@ -15,13 +15,12 @@ authenticated and authorized. Live views (`live_pages`) share their rows by the 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 
 from ffd.api.auth.request_context import RequestContext
 
-T = TypeVar("T")
 MAX_AGE_S = 2.0
 MAX_ANSWERS_COUNT = 256  # beyond this, the oldest answer is dropped early
 
@@ -41,7 +40,7 @@ class SharedAnswers:
     def __init__(self) -> None:
         self._answers: dict[tuple[Hashable, tuple[str, ...]], _Answer] = {}  # oldest first
 
-    async def get(self, caller: RequestContext, question: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
+    async def get[T](self, caller: RequestContext, question: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
         """Return a recent answer to `question`, or else call `compute`. An error is not shared."""
         now_s, key = anyio.current_time(), (question, caller.visible_scopes)
         self._drop_old(now_s)

@@ -9,7 +9,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import anyio
 import anyio.to_thread
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from ffd._portable.program_problems import NeededFile
     from ffd.sdk.snapshots.archive import Archive
 
-T = TypeVar("T")
 
 READERS_COUNT = 2  # snapshots held in memory at once
 REMEMBERED_COUNT = 64  # results kept for repeated submissions
@@ -70,7 +69,7 @@ class SnapshotReader:
         self._readers = TeamSlots(READERS_COUNT)
         self._remembered: OrderedDict[tuple[str, bytes], dict[str, str]] = OrderedDict()
 
-    async def inspect(self, engine: Engine, project: str, digest: str, work: Callable[[Archive], T]) -> T:
+    async def inspect[T](self, engine: Engine, project: str, digest: str, work: Callable[[Archive], T]) -> T:
         """Call `work` with a snapshot, in a thread. Raise `Refusal` if the project lacks it or it is invalid."""
         await _require(engine, project, digest)
         async with self._readers.slot(team_of(project)):
@@ -106,7 +105,7 @@ class SnapshotReader:
             )
         return dict(digests)
 
-    def _open(self, data: bytes, work: Callable[[Archive], T]) -> T:
+    def _open[T](self, data: bytes, work: Callable[[Archive], T]) -> T:
         from ffd.sdk.snapshots.archive import Archive  # imported lazily because most daemons never need it
         from ffd.sdk.snapshots.tree import check_size
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import anyio.to_thread
 import msgspec
@@ -64,7 +64,6 @@ from ffd.protocol.shapes import PENDING_CODE, SHELL_LABEL, Submission
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive
 
-T = TypeVar("T")
 
 START_CHECK_TIMEOUT_S = 5.0  # After this, a submission skips the check, for example because a mount has stalled.
 WOULD_BE_REFUSED = "a new submission would be refused: "  # starts the warning about a stored definition's mistake
@@ -363,7 +362,7 @@ class Review(msgspec.Struct):
         if self.snapshot and (self.run or self._is_stored_definition):  # No dry run has told a client what to check.
             self._add_findings(await self._inspect(checks.snapshot_warnings))
 
-    async def _inspect(self, work: Callable[[Archive], T]) -> T:
+    async def _inspect[T](self, work: Callable[[Archive], T]) -> T:
         return await self.snapshots.inspect(self.access.engine, self.project, self.snapshot, work)
 
 

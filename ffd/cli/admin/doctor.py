@@ -44,7 +44,6 @@ OK: Final = "ok"
 WARN: Final = "warn"
 FAIL: Final = "fail"
 ROOT = "/"  # the root of the tenant tree
-MIN_PYTHON = (3, 14)
 SPACE_FAIL_BYTES = 256 << 20
 SPACE_WARN_BYTES = 5 << 30
 SKEW_MS = 2_000
@@ -255,8 +254,6 @@ def _conflicting_packages() -> list[Finding]:
 
 def _check_python(config: Config) -> Finding:
     version = platform.python_version()
-    if sys.version_info < MIN_PYTHON:
-        return Finding("python", FAIL, version, "install Python 3.14")
     bundle = installation.bundle_dir()
     return Finding("python", OK, f"{version}, bundled in {bundle}" if bundle else version)
 

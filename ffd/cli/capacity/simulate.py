@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -44,7 +44,6 @@ FORMATS = ("csv", "jsonl", "yaml", "sacct", "swf", "alibaba")  # csv accepts any
 STEPS_COUNT = 200  # simulation steps between checks for ctrl+c and progress updates
 PROGRESS_INTERVAL_S = 0.2  # interval between progress updates
 Labelled = list[tuple[str, "Scenario"]]
-C = TypeVar("C", bound=Callable[..., Any])
 
 
 class SimulateOptions(NamedTuple):
@@ -73,7 +72,7 @@ class SimulateOptions(NamedTuple):
     failure_seed: int | None = None
 
 
-def _options(*options: Any) -> Callable[[C], C]:
+def _options[C: Callable[..., Any]](*options: Any) -> Callable[[C], C]:
     def decorate(command: C) -> C:
         for option in reversed(options):
             command = option(command)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, NoReturn
 
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.lifecycle.transition import TransitionLock
@@ -22,8 +22,7 @@ if TYPE_CHECKING:
     from ffd.cli.session import Session
     from ffd.client.client import Client
 
-T = TypeVar("T")
-Work = Callable[["Client"], Awaitable[T]]
+type Work[T] = Callable[[Client], Awaitable[T]]
 
 
 def has_no_daemon(config: Config) -> bool:

@@ -6,13 +6,13 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ffd.daemon.loaded_term import LoadedTerm
-from ffd.daemon.queries.publisher import EventFilter, P, Position, Scope, position_of
+from ffd.daemon.queries.publisher import EventFilter, Position, Scope, position_of
 from ffd.daemon.queries.removed_events import gap_token
 from ffd.errors import Refusal
-from ffd.protocol.shapes import LAST_EVENTS
+from ffd.protocol.shapes import LAST_EVENTS, EventBatch, WatchPage
 
 
-async def watch_events(
+async def watch_events[P: (WatchPage, EventBatch)](
     kind: type[P], term: LoadedTerm, scope: Scope, after: Position | None, follow: bool
 ) -> AsyncGenerator[P]:
     """Stream batches of the events in `scope`, starting after the event log position `after`.
@@ -37,7 +37,7 @@ async def watch_events(
             yield page
 
 
-async def read_event_log(
+async def read_event_log[P: (WatchPage, EventBatch)](
     kind: type[P], term: LoadedTerm, workflow: int, token: str, limit: int, only: EventFilter | None = None
 ) -> P:
     if workflow:

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 
@@ -34,15 +34,13 @@ PASSES_COUNT = 8
 SIBLINGS_COUNT = 3  # With so many stalled paths, their whole directory is avoided.
 THREADS_COUNT = 256  # including those that hang; further reads wait
 
-T = TypeVar("T")
-
 
 class FileReader:
     def __init__(self) -> None:
         self._threads = asyncio.Semaphore(THREADS_COUNT)
         self._abandoned: dict[asyncio.Future[Any], str] = {}  # the path at which each was given up
 
-    async def read(self, work: Callable[[], T], total_s: float = TOTAL_S) -> tuple[T | None, list[str]]:
+    async def read[T](self, work: Callable[[], T], total_s: float = TOTAL_S) -> tuple[T | None, list[str]]:
         """Return the result of `work`, and the paths that did not answer. The result is None if no pass got one.
 
         `work` must announce its accesses with `stalls.visit`, and be safe to repeat.
@@ -60,11 +58,11 @@ class FileReader:
                 timeout_s = LATER_TIMEOUT_S
         return None, sorted(map(_printable, progress.skipped | {progress.path or "the run's files"}))
 
-    async def wait_for(self, work: Callable[[], T]) -> T:
+    async def wait_for[T](self, work: Callable[[], T]) -> T:
         """Return the result of `work`, however long it takes."""
         return await asyncio.shield(await self._start(work))
 
-    async def _start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    async def _start[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         await self._threads.acquire()
         outcome: Future[T] = Future()
         future = asyncio.wrap_future(outcome)
@@ -77,7 +75,7 @@ class FileReader:
         self._abandoned.pop(future, None)
         future.exception()  # Otherwise, asyncio logs the exception of an abandoned thread.
 
-    async def _follow(self, future: asyncio.Future[T], progress: Progress, timeout_s: float) -> None:
+    async def _follow[T](self, future: asyncio.Future[T], progress: Progress, timeout_s: float) -> None:
         """Wait for a thread to end. Abandon it if it spends `timeout_s` on one path."""
         idle_s = 0.0
         try:

@@ -6,7 +6,7 @@ the artifact checker calls `before_hit`. `edited_files` holds back an exit for `
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -32,8 +32,6 @@ from ffd.plugins.interfaces.records import Attachment
 
 if TYPE_CHECKING:
     from ffd.daemon.loaded_term import LoadedTerm
-
-Redo = TypeVar("Redo", Retry, Restart)
 
 
 class RunChecks:
@@ -67,7 +65,7 @@ class RunChecks:
         row = planned_row(command, self._term.state.now_ms)
         return replace(command, checkpoint_aliases=await self._aliases.find(self._term.reads, command.spec, row))
 
-    async def at_retry(self, command: Redo, row: Workflow) -> tuple[Redo, list[str]]:
+    async def at_retry[Redo: (Retry, Restart)](self, command: Redo, row: Workflow) -> tuple[Redo, list[str]]:
         """Add the state of a run's files to a retry or a restart. Also return the paths that did not answer."""
         updated = command.mended if isinstance(command, Retry) else command.spec
         if not command.code and (updated or isinstance(command, Retry)):

@@ -16,7 +16,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 from msgspec.structs import replace
@@ -50,8 +50,6 @@ OWN_PATH_LOOKUP = b"Command="
 
 _BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
 _ASSIGNMENT = re.compile(r"(?<![^\s;&(])PYTHONPATH=(?=[^\s;])")
-
-Program = TypeVar("Program", Launch, RoleLaunch)
 
 
 def written_sources(launch: Launch, named: Iterable[SubmittedFile], read: Callable[[str], bytes | None]) -> list[str]:
@@ -177,7 +175,7 @@ class EditedLaunch:
     def _rewrite(self, change: Callable[[str], str], includes_values: bool = False) -> None:
         """Change the command's text. `includes_values` adds the arguments and the values of its expressions."""
 
-        def rewritten(program: Program) -> Program:
+        def rewritten[Program: (Launch, RoleLaunch)](program: Program) -> Program:
             argv: tuple[str, ...] = program.argv
             env = program.env
             if includes_values:

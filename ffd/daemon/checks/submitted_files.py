@@ -26,7 +26,7 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio.to_thread
 import msgspec
@@ -64,8 +64,6 @@ USED_PATHS_COUNT = 10_000  # data files of ended runs that the daemon remembers
 SHARED_WAIT_MS = 500  # how long launches wait for another launch that reads the same files
 REMEMBERED_COUNT = 16  # The items of a fan-out mostly use the same files.
 INLINE_FILES_COUNT = 8  # The status of so few files costs less than a thread.
-
-T = TypeVar("T")
 
 
 class Record(msgspec.Struct, omit_defaults=True, eq=False):
@@ -279,7 +277,7 @@ class SubmittedFiles:
             return False
         return all(map(is_unchanged, files))
 
-    async def _read_in_turn(self, paths: frozenset[str], work: Callable[[], T]) -> tuple[T | None, list[str]]:
+    async def _read_in_turn[T](self, paths: frozenset[str], work: Callable[[], T]) -> tuple[T | None, list[str]]:
         """Read a launch's files. Raise Unavailable while they keep another launch waiting.
 
         The launcher then tries again later. Otherwise, one fan-out with a stalled file would occupy all its workers.

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import anyio.lowlevel
 
@@ -48,8 +48,6 @@ PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has m
 # A work queue has up to 100,000 values, which would bury the run's other events.
 UNPUBLISHED = (ev.ValueTaken, ev.ValueNamed, ev.ValueFailed)
 
-
-P = TypeVar("P", WatchPage, EventBatch)
 
 # Page type -> function that converts a stored event to the format used in that page.
 EVENT_CONVERTERS: dict[type, Callable[[Commit, int, ev.AnyEvent, Owner], Any]] = {
@@ -252,7 +250,7 @@ class Publisher:
 
     # -------------------------------------------------------------------------------------------------- subscribers
 
-    async def watch(
+    async def watch[P: (WatchPage, EventBatch)](
         self, kind: type[P], scope: Scope, after: Position | None, has_ended: HasEnded, *, follow: bool = True
     ) -> AsyncGenerator[P]:
         """Yield batches (pages) of events: first past events from the event log, then new ones as they are committed.
@@ -304,7 +302,7 @@ class Publisher:
         finally:
             self.unsubscribe(subscription)
 
-    async def read_event_log(
+    async def read_event_log[P: (WatchPage, EventBatch)](
         self, kind: type[P], scope: Scope, after: Position, limit: int, only: EventFilter | None = None
     ) -> P:
         """Read a batch of about `limit` events from the event log, starting after the position `after`.
@@ -321,7 +319,7 @@ class Publisher:
                 break
         return kind(token_of(after), tuple(events))
 
-    async def read_last_events(self, kind: type[P], workflow: int, limit: int) -> P:
+    async def read_last_events[P: (WatchPage, EventBatch)](self, kind: type[P], workflow: int, limit: int) -> P:
         """Read the last `limit` events of a workflow, oldest first. The result's token is the current position."""
         token = str(self.number)
         before = (self.number, LAST)
@@ -364,14 +362,14 @@ class Publisher:
         if not subscriptions:
             self._subscriptions.pop(subscription.scope, None)
 
-    def _gap(self, kind: type[P], subscription: Subscription) -> P:
+    def _gap[P: (WatchPage, EventBatch)](self, kind: type[P], subscription: Subscription) -> P:
         assert subscription.lost is not None
         page = kind(token_of(subscription.lost), gap=True)
         subscription.lost, subscription.lost_count = None, 0
         self._metrics.count_gap()
         return page
 
-    async def _page(self, kind: type[P], commits: list[Commit]) -> P:
+    async def _page[P: (WatchPage, EventBatch)](self, kind: type[P], commits: list[Commit]) -> P:
         convert = EVENT_CONVERTERS[kind]
         events: list[Any] = []
         owners: dict[int, Owner] = {}

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import anyio.lowlevel
@@ -41,7 +41,6 @@ from ffd.views.listed_metrics import MeasuredTask, has_few_items, listed_metrics
 from ffd.views.listed_outputs import listed_outputs
 from ffd.views.workflows import page_of, workflow_page
 
-T = TypeVar("T")
 CACHE_BYTES = 32 << 20  # the rows of all cached finished workflows, which are often read several times in a row
 MAX_CACHED_WORKFLOWS = 64
 MAX_CACHED_WORKFLOW_BYTES = 24 << 20  # a finished workflow is cached only if its rows fit in this size
@@ -113,7 +112,7 @@ class Reads:
         self._listings.pop(workflow, None)
         self._loading.pop(workflow, None)
 
-    async def read(self, workflow: int, view: Callable[[State], T]) -> T:
+    async def read[T](self, workflow: int, view: Callable[[State], T]) -> T:
         """Query a workflow by calling `view(state)`, loading the workflow from the store if necessary.
 
         Raises Refusal (not_found) if the workflow does not exist.
@@ -133,7 +132,9 @@ class Reads:
             return await anyio.to_thread.run_sync(view, state)
         return await anyio.to_thread.run_sync(view_and_free, view, state)  # safe because this state is not shared
 
-    async def read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
+    async def read_task[T](
+        self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False
+    ) -> T:
         """Do the work of `read` after checking that the workflow has a task named `task`.
 
         Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
@@ -166,7 +167,7 @@ class Reads:
             return logs
         return await self.histories.complete(workflow, task, logs)
 
-    async def read_in_thread(self, workflow: int, view: Callable[[State], T]) -> T:
+    async def read_in_thread[T](self, workflow: int, view: Callable[[State], T]) -> T:
         """Do the work of `read` for a slow `view`. It gets the stored rows, even of an unfinished workflow."""
         await self._commits.wait_readable()
         await self._commits.wait_durable()
@@ -232,7 +233,7 @@ class Reads:
 
         return await self.read(workflow, lambda state: find_run_input(state.workflows[workflow], reference))
 
-    async def cluster(self, view: Callable[[State], T]) -> T:
+    async def cluster[T](self, view: Callable[[State], T]) -> T:
         """Query the whole cluster by calling `view` with the daemon's in-memory state.
 
         The result is returned once the changes that it shows are committed. If the storage is full, the result is
@@ -243,7 +244,7 @@ class Reads:
         await self._commits.wait_durable()
         return page
 
-    async def in_slices(self, steps: Callable[[State], Iterable[Sequence[T]]]) -> list[T]:
+    async def in_slices[T](self, steps: Callable[[State], Iterable[Sequence[T]]]) -> list[T]:
         """Join the results of a query's steps, and let other work run after every `SLICE_STEPS_COUNT` of them.
 
         The state can change between two steps. The results may include uncommitted changes, so pass them to `cluster`.

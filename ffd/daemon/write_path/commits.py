@@ -9,13 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
 
 import anyio.to_thread
 
 from ffd.errors import FfdError, copy_of
-
-T = TypeVar("T")
 
 
 class Commits:
@@ -38,7 +35,7 @@ class Commits:
         self._readable = asyncio.Event()  # set unless a worker thread is modifying the state
         self._readable.set()
 
-    async def step_in_thread(self, step: Callable[[], T]) -> T:
+    async def step_in_thread[T](self, step: Callable[[], T]) -> T:
         """Run a long state update in a worker thread so that it does not block the event loop.
 
         Meanwhile, `wait_readable` blocks, so that API handlers do not see a half-updated state.

@@ -10,9 +10,6 @@ import errno
 import os
 from collections.abc import Callable, Collection
 from contextvars import ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class AbandonedError(Exception):
@@ -29,7 +26,7 @@ class Progress:
         self.visits_count = 0
         self.is_abandoned = False
 
-    def run(self, work: Callable[[], T]) -> T:
+    def run[T](self, work: Callable[[], T]) -> T:
         _progress.set(self)
         return work()
 

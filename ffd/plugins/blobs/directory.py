@@ -17,15 +17,12 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 import anyio
 
 from ffd.errors import FfdError, PluginError, Refusal
 from ffd.plugins.interfaces.blob_store import BlobInfo, check_key, missing_object
 from ffd.plugins.support.file_io import Disk
-
-T = TypeVar("T")
 
 INCOMING = ".incoming"
 RESERVED_BYTES = 256 << 20  # left free, because the database and the logs may be on the same disk
@@ -88,7 +85,7 @@ class DirectoryBlobStore:
         free = await self._run(self._free_bytes, False)
         return free and max(0, free)
 
-    async def _run(self, work: Callable[..., T], *args: object) -> T:
+    async def _run[T](self, work: Callable[..., T], *args: object) -> T:
         try:
             return await self._disk.run(work, *args)
         except OSError as error:

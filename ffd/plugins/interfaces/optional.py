@@ -162,8 +162,8 @@ class SupportsUnobserved(Protocol):
 def supports[Feature](plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
     """Return whether a plugin, or its class, has the members that the Protocol `feature` defines.
 
-    This function avoids `isinstance`, which in Python 3.12 and newer ignores members provided by `__getattr__`. Plugins
-    that wrap another plugin may provide their members that way.
+    This function avoids `isinstance`, which ignores members provided by `__getattr__`. Plugins that wrap another
+    plugin may provide their members that way.
     """
     return all(getattr(plugin, name, None) is not None for name in vars(feature) if not name.startswith("_"))
 

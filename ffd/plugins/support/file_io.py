@@ -11,15 +11,12 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import anyio.to_thread
 
 QUICK_S = 0.002  # Operations run in the event loop while their average duration is below this.
 SMOOTHING_FACTOR = 0.1  # Weight of the newest sample. One 20 ms operation moves the next ones to a thread.
 THREADS_COUNT = 32  # Maximum threads per disk, including those whose caller was cancelled.
-
-T = TypeVar("T")
 
 
 class LatencyTracker:
@@ -32,7 +29,7 @@ class LatencyTracker:
     def is_quick(self) -> bool:
         return self._mean_s < QUICK_S
 
-    def run(self, work: Callable[..., T], *args: object) -> T:
+    def run[T](self, work: Callable[..., T], *args: object) -> T:
         began_s = time.monotonic()
         try:
             return work(*args)
@@ -61,7 +58,7 @@ class Disk:
         now_s = time.monotonic()
         return now_s - min(self._pending.copy().values(), default=now_s)  # Other threads remove entries.
 
-    async def run(self, work: Callable[..., T], *args: object) -> T:
+    async def run[T](self, work: Callable[..., T], *args: object) -> T:
         if self._shared_executor is not None:
             operation = self._shared_executor.submit(work, *args)
             self._pending[operation] = time.monotonic()

@@ -27,7 +27,7 @@ options=
 while case $1 in -[BEIPSsu]*) true ;; *) false ;; esac; do options="$options $1"; shift; done
 exec {python} $options {file} "$0" "$@"
 """
-MISSING = {  # The names that Python 3.11 lacks on macOS, by module.
+MISSING = {  # The names that Python lacks on macOS, by module. A task's Python may lack `waitid`.
     "select": r"epoll|EPOLL.*|POLLRDHUP",  # first, because importing `socket` looks at this module
     "posix os": r"waitid.*|pidfd_.*|P_PIDFD|sched_[gs]et(affinity|param|scheduler)|O_(PATH|TMPFILE|DIRECT|NOATIME)"
     r"|memfd_.*|eventfd.*|splice|copy_file_range|posix_f(allocate|advise)|fdatasync|.*xattr|[gs]etres[ug]id|getrandom"

@@ -45,8 +45,8 @@ MAX_DESCRIPTORS_COUNT = 1 << 20
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # enough to empty the largest pipe, even if a leftover process keeps writing
 HAS_EPOLL = hasattr(select, "epoll")
-# Whether an exit can be seen without reaping. macOS has `os.waitid` only from Python 3.13, and it also reports stops.
-CAN_PEEK = sys.platform == "linux" and hasattr(os, "waitid")
+# Whether an exit can be seen without reaping. On macOS, `os.waitid` also reports stops.
+CAN_PEEK = sys.platform == "linux"
 FILTER_WAIT_S, RECHECK_S = 2.0, 0.05
 FORKED_FLAG = 0x40  # PF_FORKNOEXEC: the process has not called exec since it was forked
 FILTER_DESCRIPTORS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.

@@ -294,8 +294,7 @@ class Link:
 
     def close(self) -> None:
         """Close the connection after the data that was sent."""
-        if not self.writer.is_closing():  # in Python 3.11.2, a second call would make `abort` fail
-            self.writer.close()
+        self.writer.close()
 
     def abort(self) -> None:
         self.writer.transport.abort()

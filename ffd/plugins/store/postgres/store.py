@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 from msgspec.structs import astuple
@@ -52,8 +52,6 @@ from ffd.plugins.store.postgres.high_water import HighWaterTracker
 from ffd.plugins.store.postgres.liveness import LivenessProbe
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.statedir import HighWater
-
-T = TypeVar("T")
 
 READERS_COUNT = 4  # Size of the read connection pool.
 WRITE_S = 30.0  # Timeout for a commit or one retention transaction.
@@ -175,7 +173,7 @@ class PostgresStore:
         if not self._is_open:
             raise Unavailable("the store is closed")
 
-    async def _run_shielded(self, job: Coroutine[Any, Any, T]) -> T:
+    async def _run_shielded[T](self, job: Coroutine[Any, Any, T]) -> T:
         """Run `job` in a task that continues even if the caller is cancelled."""
         if not self._is_open:
             job.close()

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
@@ -28,8 +28,6 @@ from ffd.plugins.store.listings import workflow_rows
 from ffd.plugins.store.sqlite import errors, history, schema
 from ffd.plugins.store.sqlite.writer import load_live_state, lost_commits
 from ffd.plugins.store.statedir import HighWater
-
-T = TypeVar("T")
 
 AUDIT_PAGE_COUNT = 500  # commits that are read at a time
 STEPS_COUNT = 10_000  # SQLite instructions between checks for cancellation
@@ -79,7 +77,7 @@ class Snapshot:
         self._thread.submit(self._db.close)
         self._thread.shutdown()
 
-    async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
+    async def run[T](self, job: Callable[[sqlite3.Connection], T]) -> T:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, job, self._db)
         except sqlite3.Error as error:

@@ -19,7 +19,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import aiosqlite
 import msgspec
@@ -37,8 +37,6 @@ from ffd.plugins.store.sqlite import copy, errors, history, retention, schema, s
 from ffd.plugins.store.sqlite.writer import Probe, Writer, load_live_state
 from ffd.plugins.store.statedir import HighWater
 from ffd.plugins.support.file_io import LatencyTracker
-
-T = TypeVar("T")
 
 JOBS_COUNT = 256  # Maximum number of queued and running writer jobs. Further writes raise Unavailable.
 SMALL_COUNT = 64  # Maximum number of events in a commit that runs in the event loop.
@@ -130,13 +128,13 @@ class SqliteStore:
             raise Unavailable("the store is closed")
         return self._reader
 
-    async def _write(self, job: Callable[..., T], *args: Any) -> T:
+    async def _write[T](self, job: Callable[..., T], *args: Any) -> T:
         self._require_open()
         if self._jobs_count >= JOBS_COUNT:
             raise Unavailable(f"the store is overloaded: {JOBS_COUNT} writes are already waiting for the disk")
         return await self._submit(job, *args)
 
-    def _submit(self, job: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    def _submit[T](self, job: Callable[..., T], *args: Any) -> asyncio.Future[T]:
         """Queue a job for the writer thread, and return a future for its result.
 
         The job runs even if the caller is cancelled. This method avoids asyncio's own helpers to reduce commit latency:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import astuple
@@ -33,7 +33,6 @@ from ffd.plugins.store.sqlite.schema import Put
 from ffd.plugins.store.statedir import FileLock, HighWater, preallocate, prepare
 
 Probe = Callable[[str], None]
-T = TypeVar("T")
 
 STATEMENT_ROW_COUNT = 512  # Maximum rows per statement. Must be a power of two.
 CACHED_STATEMENTS_COUNT = 256
@@ -70,7 +69,7 @@ class Writer:
         self._committed: Head | None = None  # This writer's latest durable commit.
         self._last: event_log.Commit | None = None  # The full record of that commit, cached for the next commit.
 
-    def call(self, job: Callable[..., T], *args: Any) -> T:
+    def call[T](self, job: Callable[..., T], *args: Any) -> T:
         """Run `job`, translating SQLite and OS errors to ffd errors."""
         try:
             return job(*args)

@@ -14,7 +14,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import msgspec
@@ -24,8 +24,6 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.client.error_policy import Action, action_for, request_kind
 from ffd.plugins._runtime.kubernetes.client.health import Health
 from ffd.plugins._runtime.kubernetes.client.kubeconfig import Access
-
-T = TypeVar("T")
 
 REQUEST_TIMEOUT_S = 30.0
 SLOW_REQUEST_S = 5.0
@@ -112,7 +110,7 @@ class Api:
         await self._http.close()
         await self._access.close()
 
-    async def call(
+    async def call[T](
         self, method: str, path: str, kind: type[T], body: Any = None, content_type: str = "application/json"
     ) -> T:
         """Send a request and decode the JSON response as type `kind`. A `body` of bytes is sent as it is.

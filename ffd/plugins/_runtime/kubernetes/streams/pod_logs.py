@@ -23,7 +23,6 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import TypeVar
 
 from ffd._runner.sidecar import remainder
 from ffd.errors import FfdError, Unavailable
@@ -52,7 +51,6 @@ STALL_S = 60.0  # A read that waits for its turn is given up once no read has su
 RETRY_S = 1.0
 FINISH_TIMEOUT_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
 
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -134,7 +132,7 @@ class PodLogs:
             return continuation(stored, tail)
         return missing_tail(stored, last)
 
-    async def _fetch(self, read: Callable[[Replica], Awaitable[T]], replica: Replica) -> T | None:
+    async def _fetch[T](self, read: Callable[[Replica], Awaitable[T]], replica: Replica) -> T | None:
         """Read a container's log with retries. Return None if that is impossible."""
         began_at_s = time.monotonic()
         for _ in range(READS_COUNT):

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ffd._portable.masker import log_masker
 from ffd._portable.progress_bars import BarThinner
@@ -23,7 +23,6 @@ from ffd.plugins._runtime.slurm.workers import on_shared_disk
 
 LIVE_CHUNKS_COUNT = 16  # of one file at a time while its job runs, so that the job's other steps get their turn
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -36,7 +35,7 @@ class Disk:
         self._space = LogSpace(logs_dir, log_bytes)
         self._lock = asyncio.Lock()
 
-    async def run(self, work: Callable[..., T], *args: Any) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any) -> T:
         async with self._lock:
             return await on_shared_disk(work, *args)
 
