@@ -14,7 +14,8 @@ _NOISE = re.compile(
 _WRONG_REGION = re.compile(
     r"redirect without LOCATION|<Code>(AuthorizationHeaderMalformed|IllegalLocationConstraintException)</Code>"
 )
-_DAEMON_ONLY = "daemon_only"  # stands for the further credentials that obstore reads in the daemon; no copy uses them
+# A pseudo-setting for the other credentials that obstore reads in the daemon. A task's transfers never use them.
+_DAEMON_ONLY = "daemon_only"
 
 
 class Service(NamedTuple):

@@ -29,7 +29,7 @@ from typing import NamedTuple
 from ffd.errors import Refusal
 
 INCOMING, REPLACING, COMPLETE = ".ffd-incoming.", ".ffd-replacing", ".ffd-complete"
-# See `ffd._runner.kept.links`.
+# The names of the directories in which `checkpoint.each` keeps checkpoints for readers (`ffd._runner.kept.links`).
 KEPT_SUFFIX = "-kept"
 KEPT_PREFIX = ".ffd-kept-"
 KEPT_ELSEWHERE = "elsewhere"

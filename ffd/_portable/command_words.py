@@ -43,7 +43,7 @@ _BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|nohup|env|srun|timeout|\d+[smhd]
 _INTERPRETER = re.compile(r"python[\d.]*|Rscript|julia|node")
 _MODULE_RUNNER = re.compile(r"python[\d.]*|torchrun")
 _LAUNCHERS = ("torchrun", "deepspeed", "accelerate")
-_VALUE_OPTIONS = ("-W", "-X", "-o", "-eo", "-euo", "-euxo")  # of Python and of shells
+_VALUE_OPTIONS = ("-W", "-X", "-o", "-eo", "-euo", "-euxo")  # the options of Python and shells that take a value
 _OUTPUT_OPTION = re.compile(
     r"(?:^|[\W_])(?:out|output|save|log|logfile|results?|error|dest|checkpoint|ckpt)(?:[-_](?:file|path|to|name))?$"
 )
@@ -164,7 +164,11 @@ def _redirection_words(text: str, script: ShellScript, target: ShellWord, direct
 
 
 def _roles(texts: list[str]) -> dict[int, str]:
-    """Return the role of each word of a simple command, by its index, unless the word is a plain argument."""
+    """Return the role of each word of a simple command, by its index, unless the word is a plain argument.
+
+    The first loop finds `make` and the values of `-m`. The second finds the file that a shell, an interpreter or a
+    launcher runs. The caller replaces a word with the temporary role "make" by the Makefiles.
+    """
     start = next((index for index, text in enumerate(texts) if not _BEFORE_COMMAND.fullmatch(text)), None)
     if start is None:
         return {}

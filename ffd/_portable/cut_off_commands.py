@@ -36,8 +36,8 @@ _FOLDING_HINT = "; under `run: >`, indent all lines equally and leave no blank l
 def find_cut_offs(script: str, *, starts_with_options: bool = False) -> tuple[ScriptFinding, ...]:
     """Return a finding for each command that the shell ends early.
 
-    It is not certain in a branch that the script may skip. `starts_with_options` says that a launcher's name is put
-    before the script.
+    A finding in a branch that the script may skip is marked as uncertain. `starts_with_options` says that ffd puts a
+    launcher's name before the script, so its first word may be an option.
     """
     if not _CLUES.search(script, 0, SCRIPT_CHARS):
         return ()
@@ -93,7 +93,10 @@ def _leading_option(script: str, command: ShellCommand) -> list[ScriptFinding]:
 
 
 def _cut_between(script: str, previous: ShellCommand, command: ShellCommand, blanks: set[int]) -> ScriptFinding | None:
-    """Return a warning if `command` was meant to continue the `previous` one."""
+    """Return a warning if `command` was meant to continue the `previous` one.
+
+    `blanks` has the offset of each backslash that is followed only by spaces or a comment.
+    """
     last = previous.words[-1]
     start = command.words[0].start
     is_option = _OPTION.match(script, start) is not None

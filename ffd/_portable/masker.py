@@ -1,5 +1,8 @@
 """Replace secrets and task tokens in a stream of bytes and in an output file.
 
+`log_masker` builds the filter for a log: a `Masker` for secrets, behind a `TokenMasker` for task tokens. `mask_file`
+masks the file $FFD_OUTPUT. A *form* is one way in which a program may print a secret (`spellings`).
+
 The local runtime's log filter and the stack probe load this module without its package, so it may import only the
 standard library.
 """

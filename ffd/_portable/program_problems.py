@@ -4,7 +4,8 @@ The daemon lists the files (`api.submit.task_programs`). Whoever has them checks
 because a dry run uploads nothing and only the client knows what it left out, and the daemon in other cases.
 
 Syntax is checked in a child process with a time limit, because deeply nested source can stall or crash a parser.
-Nothing that a file contains is executed. A problem that nothing can cure before the task starts is a `CertainMistake`.
+Nothing that a file contains is executed. Each problem is a warning's text. If the task is sure to fail, the text is a
+`CertainMistake`, a subclass of `str`.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ except SyntaxError as error:
         sys.stderr.write(f"line {error.lineno}: syntax error: {error.msg}")
 """
 _SYNTAX_ERROR = re.compile(r"line (\d+): (?:syntax error:? ?|(?=unexpected EOF))(.*)")
+# The weights of keywords that must balance. In a valid script, those of each table add up to 0.
 _BLOCKS = ({"if": 1, "fi": -1}, {"if": 1, "elif": 1, "then": -1}, {"do": 1, "done": -1}, {"{": 1, "}": -1})
 _LOOPS = {"for": 1, "while": 1, "until": 1, "select": 1, "do": -1}
 _SHELL_SHEBANG = re.compile(rb"#! ?(?:/usr)?/bin/(?:env )?(?:ba)?sh\b")
@@ -169,9 +171,11 @@ class ProgramCheck:
             hint = "use `chmod +x`, or put its interpreter before it"
             return "" if needed.may_appear else as_warning("is not executable", hint, self._absence == NOT_IN_SNAPSHOT)
         problem = self.content_problem(needed, self._files.read(needed.path))
-        return str(problem) if needed.may_appear else problem  # An earlier task may replace the file.
+        # `str` makes a `CertainMistake` an ordinary warning, because an earlier task may replace the file.
+        return str(problem) if needed.may_appear else problem
 
     def _omission(self, path: str) -> str:
+        """Return why the snapshot leaves out `path` or one of its parents, or "" if it does not."""
         parts = path.split("/")
         parents = ["/".join(parts[:count]) + "/" for count in range(1, len(parts))]
         return next((self._left_out[each] for each in (*parents, path) if each in self._left_out), "")

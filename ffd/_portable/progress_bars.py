@@ -18,6 +18,8 @@ A state is dropped only if all of these hold:
 tqdm draws a nested bar N rows further down, with N newlines before the state and N times "cursor up" after it. These
 belong to the state. All other bytes pass in their order.
 
+A bar's latest state is *held*: it is not written until other text or the next `INTERVAL_S` releases it.
+
 Two things are added. `NOTICE` marks where thinning begins. While only held states arrive, the log gets a carriage
 return each `ALIVE_S`, because `timeout.idle` looks at when a log last grew.
 

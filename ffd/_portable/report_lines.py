@@ -22,6 +22,7 @@ MAX_NUMBER_CHARS = 20
 MAX_DOUBT_CHARS = 500  # Kubernetes passes on only 4 KiB of the file.
 MAX_LOST_INPUT_CHARS = 900  # for the same reason
 
+# `ffd.plugins._runtime.wrapper_report` turns each of these codes into a message for the user.
 ErrorCode = Literal["missing", "unset", "unread", "broken", "passing", "unsummed", "overwritten", "lost", "changed"]
 WarningCode = Literal[
     "left",
@@ -63,7 +64,7 @@ class Artifact(NamedTuple):
 class OldArtifact(NamedTuple):
     """An artifact that existed before the attempt, which did not touch it.
 
-    With `has_same_command`, the work that made it differs only in the inputs that the SDK can read.
+    `has_same_command` means that an earlier run made it with the same command, but other inputs for the SDK to read.
     """
 
     name: str

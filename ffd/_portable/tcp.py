@@ -30,6 +30,8 @@ AddressInfo = address_order.AddressInfo
 
 
 class Keepalive(NamedTuple):
+    """The timing of keepalive probes. A dead peer is noticed after `limit_s`."""
+
     idle_s: int  # the silence before the first probe
     interval_s: int
     probes_count: int
@@ -40,11 +42,11 @@ class Keepalive(NamedTuple):
         return self.idle_s + self.interval_s * self.probes_count
 
 
-# A connection whose work continues on a new one without loss.
+# For a connection whose work continues on a new one without loss, so giving up early is harmless.
 RESUMABLE = Keepalive(10, 2, 5)
-# One that the API has accepted, or that joins a gang's launchers.
+# For a connection that the API has accepted, or that joins a gang's launchers.
 PATIENT = Keepalive(60, 20, 12)
-# One that carries a shell, a command, a forwarded port or a backup. It lasts as long as Linux retransmits data.
+# For a shell, a command, a forwarded port or a backup. The connection lasts as long as Linux retransmits data.
 SESSION = Keepalive(60, 60, 15)
 # The daemon's end of a session with a client, so that the command ends soon after a laptop has gone to sleep.
 # It outlasts a minute's gap, after which TCP may take another minute to retransmit.

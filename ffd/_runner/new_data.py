@@ -94,6 +94,7 @@ def _deliver_all(lists: list[dict[str, Any]], journal: Path) -> str:
     if is_only_trial and len(succeeded) < len(lists):
         return ""  # Only a retry can show which of its files the failed trials write too.
     writers = Counter(target for each in lists for target in each["files"])
+    # The files and new directories whose names are not known to be specific to one trial.
     private = {_first_new_path(target) for target, count in writers.items() if count > 1 or is_only_trial}
     sources = {target: source for each in succeeded for target, source in each["files"].items()}
     delivered = set(json.loads(journal.read_text()) if journal.exists() else ())

@@ -67,11 +67,11 @@ class Service:
         self._label = f"replica {index} of gang role {role}"
         addresses = setup.env[f"FFD_ADDRS_{role}_{self._plan['port']}"].split(",") if "port" in self._plan else []
         self._address = addresses[index] if index < len(addresses) else ""  # An MPI or Ray worker has none.
-        self._problem = "not probed yet" if self._address else ""  # why the last probe failed
+        self._problem = "not probed yet" if self._address else ""  # why the replica is not ready yet, or ""
         self._has_ended = threading.Event()
         self._restarts = RestartReporter()
         self._watch: Watch | None = None  # that of the program's latest run
-        self._lost_count = 0
+        self._lost_count = 0  # how often a `Watch` has killed the program
 
     def run(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
         """Run the program until it is stopped or has no restart left. Return the last result of `run_program`.
@@ -101,6 +101,7 @@ class Service:
             raise
 
     def _run_with_restarts(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
+        """Run the program, and restart it after each exit up to the role's limit. Report each restart to the daemon."""
         limit, backoff_s = self._plan["restart_count"], FIRST_BACKOFF_S
         if not limit:
             return self._run_once(run_program, can_restart=False)
@@ -112,9 +113,10 @@ class Service:
             ending = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
             line = f"{self._label} {ending}; restart {number} of {limit} in {backoff_s:g} s"
             restart = Restart(number, code, time.monotonic(), line, self._watch.problem if self._watch else "")
-            # A client that has finished may have told its server to quit. Then the gang ends during the backoff.
+            # A client that has finished may have told its server to quit. The gang then ends during the backoff, so
+            # such an exit is reported only after the backoff.
             has_quit = code == 0 and not restart.problem
-            # A client can fail of this exit so quickly that the stop of the gang is here already.
+            # Report a crash even during a stop, because the crash may have failed a client and so caused that stop.
             if number <= limit and (not was_stopped or self._has_failed_before_stop(code)):
                 notice(line)
                 if not has_quit:

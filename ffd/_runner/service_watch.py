@@ -2,10 +2,10 @@
 
 `service_role` creates a `Watch` for each start of the program. Without a restart left, the daemon fails the attempt.
 
-    lost_after: 4m    0:00  a probe passes, for the first time in this run
+    lost_after: 4m    0:00  a probe passes, for the first time since the program started
                       0:10  a probe begins, and gets no response: the silence begins
                       1:10  another probe begins, and so on, in case only one connection is stuck
-                      4:10  the daemon reads the stacks, and the wrapper kills the program
+                      4:10  the daemon reads the program's stack traces, and the wrapper kills the program
 
 Each probe waits for the whole period, so a busy server may answer slowly. The silence is counted in short ticks, so
 time during which the wrapper itself was paused, as by `scontrol suspend`, does not count.
@@ -186,7 +186,10 @@ class Watch:
         is_pointless: Callable[[], bool],
         limit_s: float | None,
     ) -> dict[str, Any] | None:
-        """Report a phase, and keep probing while no daemon leads. Return None if there is no answer."""
+        """Report a phase to the daemon, and return its answer, in which "proceed" is false if the attempt is stopping.
+
+        While the daemon is unavailable, retry and keep probing. Return None after `limit_s`, or once `is_pointless`.
+        """
         started_s = probed_s = time.monotonic()
         while not is_pointless() and (limit_s is None or time.monotonic() - started_s < limit_s):
             try:

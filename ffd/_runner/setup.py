@@ -1,4 +1,8 @@
-"""The task wrapper's plan, and the state, errors and file operations that its parts share. See also `setup_steps`."""
+"""The task wrapper's plan, and the state, errors and file operations that its parts share. See also `setup_steps`.
+
+The runtime builds the `Plan` from the task's `Staging`, which is the core's description of the wrapper's work. Most
+keys are present only if the task uses their feature. A file's *signature* changes when it is replaced or written.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class Plan(TypedDict, total=False):
     sharing: SharingPlan  # set if some of them are read-only, and the runtime has a place for those
     checksums: dict[str, str]  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
     editors: dict[str, str]  # URI in `checksums` -> an upstream task that may have changed it on purpose
-    records: str  # the directory of the records about artifact paths, unless each of `shared` has its own
+    records: str  # where ffd notes who wrote to each artifact path, unless each of `shared` has its own directory
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     work_digest: str  # with stored artifacts, `Launch.work_digest`
     earlier_files: tuple[str, dict[str, list[str]]]  # a shell script, and its arguments for each stored directory

@@ -577,8 +577,8 @@ def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
     """Return the lines to pass to a runtime that limits their size. `content` is the program's $FFD_OUTPUT.
 
     Outputs that are too large go straight to the daemon instead, and are masked here because they bypass the relay.
-    If the program failed, return only the lines of records, and of those of a `Failure` only the last. Without any
-    lines, Kubernetes reports the end of the log.
+    If the program failed, return only the records, with at most one `Failure`, the last. If there are no lines at all,
+    Kubernetes reports the end of the log instead.
     """
     lines = content.split("\n")
     record_lines = [line for line in lines if line.startswith(RECORD_PREFIX)]

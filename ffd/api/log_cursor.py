@@ -1,8 +1,8 @@
 """Encode a reader's position in many replicas' logs as a single cursor string, for resuming a log stream.
 
-The attempts of a workflow are ordered by the positions of their admissions in the event log. A cursor records a
-position up to which all attempts were delivered, and lists the exceptions. Its length therefore depends on the number
-of logs that are being read, and not on the number of finished ones. For example:
+An attempt's *position* is that of the event with which the scheduler admitted it. A cursor records a position up to
+which the logs of all attempts were delivered, and lists the exceptions. Its length therefore depends on the number of
+logs that are being read, and not on the number of finished ones. For example:
 
     ^912.3;roll/1!58-59;train/0/2/5@81920
 
@@ -52,7 +52,7 @@ class Cursor:
         return self._offsets.get(_key_of(attempt), {}).get(rank)
 
     def is_finished(self, attempt: AttemptId, position: Position | None = None) -> bool:
-        """Return whether all logs have been delivered of an attempt that was admitted at `position`, if known."""
+        """Return whether all of an attempt's logs have been delivered. `position` is None in a one-item stream."""
         if self._finished.get((attempt.task, attempt.item), 0) >= attempt.attempt:
             return True
         key = _key_of(attempt)
@@ -73,7 +73,7 @@ class Cursor:
         """Record that the client has received all logs of an attempt. An item's attempts finish in order."""
         key = _key_of(attempt)
         self._offsets.pop(key, None)
-        while key in self._expected:
+        while key in self._expected:  # Move the position to this attempt. The earlier ones become exceptions.
             passed, self._position = self._expected.popitem(last=False)
             self._unfinished.add(passed)
         if key in self._unfinished:

@@ -42,7 +42,7 @@ from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 from ffd.views.attempts import LoggedAttempt
 
 FROM_THE_BEGINNING = "0.0"
-# Without their prefix, these two notices are values of `dropped_detail`.
+# Two reasons why a log cannot be read here. Without their prefix, they are values of `dropped_detail`.
 OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
 COLD_NOTICE = b"[ffd] this log was moved to a cold store; start a daemon with the same [cold_logs] and [archive]\n"
 WAITING = "waiting"  # the `dropped_reason` of output that is only delayed
@@ -169,6 +169,7 @@ async def _loss_of(engine: Engine, attempt: AttemptId, rank: int) -> Loss | None
 
 
 def _waiting_notice(attempt: AttemptId, rank: int, offset: int, obstacle: str) -> LogLines:
+    """Build a message without data, which tells the client that `obstacle` delays this log."""
     return LogLines(attempt.task, attempt.item, attempt.attempt, rank, offset, b"", 0, offset, WAITING, obstacle)
 
 
@@ -246,7 +247,7 @@ async def _batches(
                 message.set()
             else:
                 cursor.finish(message)
-            message = _next_buffered(receive) if size < batch_bytes // 2 else None  # Two long reads stay apart.
+            message = _next_buffered(receive) if size < batch_bytes // 2 else None  # Never join two long reads.
         if lines:
             yield LogBatch(tuple(lines), cursor.encode())
         if message is not None:
@@ -275,7 +276,7 @@ class _AttemptProgress:
         self.has_run = False  # false also if that is unknown
         self.delivered = anyio.Event()
         self.ranks_left = len(ranks)
-        self.waits: set[anyio.CancelScope] = set()
+        self.waits: set[anyio.CancelScope] = set()  # the readers' waits for more output, which `end` interrupts
 
     def end(self, *, exited: bool) -> None:
         self.ended = True
@@ -336,6 +337,7 @@ class _Follower:
     # ------------------------------------------------------------------------------------------------- discovery
 
     async def _discover(self, group: TaskGroup) -> None:
+        """Queue the logs of past attempts, and then those of new ones until the selected work has ended."""
         query = self._query
         if query.item >= 0 and not query.task:
             raise Refusal("task is required when item is given", field="item")
@@ -484,7 +486,7 @@ class _Follower:
         offset = await self._start_offset(attempt, rank) if resume_offset is None else resume_offset
         until_at_ms = self._query.until_at_ms
         end = await offset_after(logs, attempt, rank, until_at_ms) if until_at_ms else None
-        paused, first_offset = False, offset
+        paused, first_offset = False, offset  # `paused` means that the program has gone silent within a line.
         while True:
             ended = reading.ended  # check before reading, so that an empty read is known to be final
             chunk = await logs.read(attempt, rank, offset, chunk_bytes)

@@ -160,6 +160,7 @@ class ServerContext:
         if is_new:
             with self._noting_rejection(principal):
                 self.rates.check_caller(principal.name)
+        # The daemon's own user and root cannot be blocked if they connect directly, without a token.
         is_exempt = not (authorization or forwarding.is_forwarded) and await self._peer(transport) in exempt_peers()
         user = principal.name if principal.kind == "user" and not is_exempt else None
 
@@ -201,7 +202,8 @@ class ServerContext:
         return access
 
     async def _refuse_if_blocked(self, name: str, verb: str, source: str) -> None:
-        # A store that is only slow is no reason to skip the check, and a submission can outlast an outage.
+        # Some reads must work even if the list of blocks cannot be read. A submission is never among them, because it
+        # could still be accepted after the outage.
         works_in_outage = verb in STATUS_OPERATIONS or (
             verb in LEADERLESS_OPERATIONS and verb != "submit" and bool(self.engine.outage())
         )

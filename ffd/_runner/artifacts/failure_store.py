@@ -86,6 +86,7 @@ class FailureStore:
             self._is_stopped.set()
 
     def _enforce_grace(self) -> None:
+        """Kill the program if it outlasts its grace period, unless the stop is no failure and so needs no upload."""
         while self._is_stopped.wait():
             time.sleep(self._grace_s)
             try:
@@ -126,6 +127,10 @@ class FailureStore:
             notice(f"cannot store the artifacts with `store_on_failure`: {error.message}")
 
     def _store_all(self, code: int, started_s: float) -> None:
+        """Report the program's end, and store this replica's artifacts if the attempt counts as unsuccessful.
+
+        The daemon's answer says whether the programs of all replicas have ended, and whether a retry follows.
+        """
         from ffd._runner.artifacts.space_wait import SpaceWait
 
         daemon = self._setup.daemon
@@ -140,7 +145,7 @@ class FailureStore:
         is_cancelled = reason in CANCELLED and not self._setup.plan.get("shell")
         latest_s = started_s + self._grace_s + self._upload_s
         if is_cancelled or self._setup.is_retried or self._setup.is_storing:
-            latest_s = 0.0  # These do not wait for space in the blob store.
+            latest_s = 0.0  # In these cases, the upload does not wait for space in the blob store.
         SpaceWait(self._setup, [artifact.path for artifact in self._artifacts], latest_s).install()
         follow_moved_link(self._setup)
         for artifact in self._artifacts:

@@ -156,6 +156,7 @@ def _finish(setup: Setup, name: str, assembly: Assembly, shares: list[Share]) ->
 
 @contextmanager
 def _falling_back(name: str) -> Iterator[None]:
+    """Log an error of the block and continue, so that the artifact `name` is copied in the last phase instead."""
     try:
         yield
     except NeedsFiles:
@@ -168,6 +169,7 @@ def _falling_back(name: str) -> Iterator[None]:
 
 @contextmanager
 def _keeping(client: BlobClient, digests: Iterable[str]) -> Iterator[None]:
+    """Mark blobs as used for as long as the block runs, so that the garbage collector keeps them."""
     done = threading.Event()
 
     def keep() -> None:

@@ -71,6 +71,7 @@ class MergedTree:
         self._untouched = set(own.untouched)
 
     def add(self, rank: int, listing: Listing) -> None:
+        """Apply a rank's deletions of files that are still untouched, and then add its new and changed entries."""
         if not set(self._own.skipped).isdisjoint([*listing.deleted, *(entry.path for entry in listing.entries)]):
             raise NeedsFiles
         for path in filter(self._untouched.__contains__, listing.deleted):
@@ -90,7 +91,7 @@ class MergedTree:
         return sorted(self._entries.values(), key=lambda entry: entry.path.split("/"))
 
     def _place(self, rank: int, theirs: Entry, digest: str) -> bool:
-        """Merge one entry, and return whether it is part of the tree."""
+        """Merge one entry, and return whether it is part of the tree. `digest` is its value in `Listing.hashes`."""
         path = theirs.path
         if (ours := self._entries.get(path)) is not None:
             if ours.kind == theirs.kind == DIRECTORY:

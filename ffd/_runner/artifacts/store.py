@@ -14,7 +14,8 @@ A copy that fails does not repeat the program. The attempt fails with the cause 
 been copied, and its message says where the files of each artifact are.
 
 The task wrapper calls `locate_artifacts` before the program starts, and `store_artifacts` afterwards. To *register* an
-artifact is to report its size, checksum and URI in $FFD_OUTPUT.
+artifact is to report its size, checksum and URI in $FFD_OUTPUT. A replica's *parts* are the named texts, mostly
+digests, that it sends to rank 0 through the daemon (see `gang_exchange`).
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Artifact(NamedTuple):
 
     Attributes:
         destination: Its `to`, or "" for the blob store.
-        before: The signatures of the files at its path before the program started.
+        before: The signatures of the files at its path before the program started, to notice if it wrote none.
         initial: The files with which this replica of a gang started.
         located_s: The monotonic time just before the program started.
     """
@@ -122,7 +123,11 @@ def _has_checkpoint(setup: Setup, path: str) -> bool:
 
 
 def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
-    """Store the artifacts, and return the records that register them or warn about them."""
+    """Store the artifacts, and return the records that register them or warn about them.
+
+    The other ranks only upload their parts. Rank 0 collects the files that task functions returned, assembles what
+    the gang can upload directly, and then merges and copies each remaining artifact.
+    """
     rank, is_gang = setup.rank, setup.plan["ranks"] > 1
     records: list[Record] = []
     setup.is_storing = True
@@ -141,7 +146,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
         with _staying_active(setup, "storing artifacts"):
             merged = gang_exchange.assemble(setup, artifacts, parts)
         parts = setup.daemon.wait_for_gang("finished", {name + gang_exchange.STORED: "yes" for name in merged})
-    places, errors = [], []
+    places, errors = [], []  # `places` says where each artifact is, for the message about a failed copy.
     for artifact in artifacts:
         name, path, digests = artifact.name, artifact.path, [each.get(artifact.name, "") for each in parts]
         dropped = dropped_returns[name]

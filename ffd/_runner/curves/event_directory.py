@@ -63,6 +63,8 @@ class Places(NamedTuple):
 
 
 class _Followed:
+    """An event file that is being read."""
+
     def __init__(self, writer: Writer, head: bytes, offset: int) -> None:
         self.writer, self.head = writer, head
         self.file = EventFile(offset)
@@ -151,6 +153,10 @@ class EventDirectory:
         self._search_at_s = time.monotonic() + SEARCH_PAUSE_FACTOR * (time.process_time() - started_s)
 
     def _follow(self, path: str, label: str, is_final: bool) -> None:
+        """Start to follow a file if it is this replica's and has new data. Skip what it held before the attempt.
+
+        `label` is its path below the root. A file's *version* is its size and its modification time.
+        """
         version, (old_version, old_head) = _version(path), self._old.get(path, (None, None))
         if old_version is None and label.rpartition("/")[0] not in self._runs and self._origin(path) is not None:
             self._runs.add(label.rpartition("/")[0])  # The file may stay empty until the program ends.
@@ -186,7 +192,10 @@ class EventDirectory:
         return prefix
 
     def _origin(self, path: str) -> str | None:
-        """Return a file's `Writer.origin`, or None if this replica should not read it."""
+        """Return None if this replica should not read a file, and "" if the file is certainly its own.
+
+        If the file may be another task's, return its writer's PID, or else its path (see `Writer.origin`).
+        """
         private, checkpoints, shared, rank = self._places
         if private and is_inside(path, private):
             return ""

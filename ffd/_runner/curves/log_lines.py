@@ -110,7 +110,10 @@ class LogLines:
             self._read_match(texts)
 
     def _search(self, line: str) -> list[dict[str, str]]:
-        """Return the texts of the named groups for each match in a line."""
+        """Return the texts of the named groups for each match in a line.
+
+        The search is repeated with digits in place of `nan`, `inf` and minus signs. The result with most groups wins.
+        """
         matches = self._matches(line, line)
         finite = line  # Each replacement has the same length, so positions stay valid.
         lowered = line.lower()

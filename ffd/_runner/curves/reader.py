@@ -96,7 +96,7 @@ class Reader:
             if select.select([self._wrapper], [], [], max(0, poll_at_s - time.monotonic()))[0]:
                 header = self._receive(FRAME.size)
                 kind, length = FRAME.unpack(header) if len(header) == FRAME.size else (FAILED, 0)
-                if kind in SEND_PATIENCE_S or self._lines is None:
+                if kind in SEND_PATIENCE_S or self._lines is None:  # The frame is SUCCEEDED or FAILED.
                     return bytes(kind)
                 if kind in SKIP_REASONS:
                     self._lines.skip(SKIP_REASONS[kind])

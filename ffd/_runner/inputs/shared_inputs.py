@@ -2,6 +2,8 @@
 
 The links lead to one copy on the machine (`input_store`), which saves each task a download. The task wrapper calls
 `SharedInputs.link` during the setup, `finish` after the program has ended, and `release` before it exits.
+
+The link to a directory leads through a `PrivateTree`, in which the program can add files without changing that copy.
 """
 
 from __future__ import annotations

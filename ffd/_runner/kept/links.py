@@ -73,7 +73,8 @@ class CheckpointLinks:
         self._owner_text = owner_text
         self._unsettled: dict[Marker, Contents] = {}  # what the previous scan saw of each new checkpoint
         self._first_seen: dict[Marker, Contents] = {}  # the contents of the `UNSETTLED` links
-        self._unreadable: set[str] = set()  # Repeated notices would hide a hang from `timeout.idle`.
+        # The IDs whose error has been logged. Repeated messages would hide a hang from `timeout.idle`.
+        self._unreadable: set[str] = set()
         records = []
         for path in glob.glob(f"{glob.escape(root)}/*.json"):
             with suppress(ValueError, TypeError), open(path) as file:  # A kill can cut a record.
@@ -167,7 +168,7 @@ class CheckpointLinks:
         return [marker for marker in markers if marker.id not in self.records]
 
     def _renewed_if_grown(self, marker: Marker) -> Marker:
-        """Return a new marker if a kept checkpoint has grown, because its marker was then not the last file."""
+        """Give a kept checkpoint a new ID if it has grown, so that it is kept again. Its marker was written early."""
         record = self.records.get(marker.id)
         if record is not None and record.size_bytes:
             with suppress(OSError):

@@ -1,7 +1,7 @@
 """Run the program of a task with `checkpoint.each`, while its checkpoints are hard-linked and reported to the daemon.
 
 No failure of this work stops the program. Scans and reports have separate threads, so that a daemon that hangs does not
-delay the links. Both call a `CheckpointKeeper`.
+delay the links. Both call a `CheckpointKeeper`, whose *news* is what the daemon has not been told yet.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from ffd.errors import FfdError
 from ffd.sdk.task_api.lines import notice
 
 PAUSE_PER_SCAN_TIME = 20  # keeps the load on a slow file system low
-POLL_S = 5.0  # between the questions for released checkpoints
-SILENCE_S = 10.0
+POLL_S = 5.0  # how often the daemon is asked which checkpoints it no longer needs
+SILENCE_S = 10.0  # how long a request waits for the daemon's response
 LAST_REPORT_S = 3.0  # how long an unsuccessful attempt waits for its last scan and report
 
 

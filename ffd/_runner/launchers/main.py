@@ -120,6 +120,10 @@ class _Runner:
         await forever()
 
     async def _lead(self) -> int:
+        """Gather the workers, start the cluster and the program, and return the program's exit code.
+
+        A worker sends "stop" when it gets SIGTERM. After a success, the leader sends "done", and the workers exit.
+        """
         key = secrets.token_hex(32)
         workers = await gather_workers(self._replica, key, DaemonLink()) if self._replica.nodes_count > 1 else {}
 
@@ -171,6 +175,7 @@ class _Runner:
         return code
 
     async def _relay_stop(self, program: asyncio.subprocess.Process, processes: ProgramProcesses) -> NoReturn:
+        """Stop the program if a worker has got SIGTERM, and the leader gets none within `RELAY_S`."""
         await self._stopped_worker.wait()
         await asyncio.sleep(RELAY_S)
         if not self._stop.is_set():

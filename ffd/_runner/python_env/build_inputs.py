@@ -68,6 +68,7 @@ class BuildInputs:
         return {"content": content, "exists": self._exists}
 
     def _mentioned(self) -> set[str]:
+        """Return the paths that the quoted names in the packages' build scripts could mean in a parent directory."""
         paths = set()
         for package in map(Path, self._packages):
             for script in filter(Path.is_file, Path(self._root, package).glob("*.py")):

@@ -172,7 +172,11 @@ def site_dir(venv: str) -> str:
 
 
 class _Compiler:
-    """Resolves `python.requirements`, as `uv pip install -r` would in the snapshot's root."""
+    """Resolves `python.requirements`, as `uv pip install -r` would in the snapshot's root.
+
+    uv first writes the *pins*, a `name==version` line with the index of each package, and then a pylock file with the
+    URLs and hashes. A *provided* package is one that the system's interpreter already has, so the lock omits it.
+    """
 
     def __init__(
         self,
@@ -244,7 +248,10 @@ class _Compiler:
         return self._compile("pins.txt", "--no-header", "--no-annotate", "--emit-index-annotation", *arguments)
 
     def _prefer_system(self) -> tuple[str, list[str], list[str]]:
-        """Return the pins, the system packages among them, and the arguments that make uv repeat this result."""
+        """Return the pins, the system packages among them, and the arguments that make uv repeat this result.
+
+        A *stub* is a wheel with only the metadata of an installed package, so that uv can choose that package.
+        """
         python, constraints = self._python, Path(self._uv.scratch, "constraints.txt")
         stubs = write_stubs(python, f"{self._uv.scratch}/stubs")
         arguments = ["--find-links", f"{self._uv.scratch}/stubs"]
@@ -263,7 +270,7 @@ class _Compiler:
     def _with_allowed_files(self, packages: list[Package], provided: Sequence[str]) -> list[Package]:
         """Apply the `--hash` options of the requirements, which `uv pip compile` ignores.
 
-        A package keeps only the files that they allow. If that leaves a doubt, a trial installation decides.
+        A package keeps only the files that they allow. If none matches, a trial installation lets uv check the hashes.
         """
         hashes = self._sources.hashes
         if hashes is None:

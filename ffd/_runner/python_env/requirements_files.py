@@ -255,7 +255,10 @@ class RequirementSources:
                 self._add_package(path, "python")
 
     def _add_dependencies(self, directory: str) -> None:
-        """Add the local packages that the project in `directory` may depend on."""
+        """Add the local packages that the project in `directory` may depend on.
+
+        They come from the paths in its metadata, from its uv settings, and from the other members of its uv workspace.
+        """
         for path in filter(self._exists, (_joined(directory, name) for name in METADATA_FILES)):
             text = self._text(path)
             others = filter(self._exists, (_joined(directory, name) for name in _DYNAMIC_FILE.findall(text)))

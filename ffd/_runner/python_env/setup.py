@@ -60,7 +60,7 @@ class PythonHost(TypedDict):
 def set_up_python(setup: Setup, python: dict[str, Any]) -> None:
     """Act on `Staging.python`, which has a `request` or the `lock` URI and its `sha256`, and perhaps `no_cache`."""
     host, root = setup.plan["python_host"], setup.directory or "/"
-    if "request" in python:
+    if "request" in python:  # This is the resolver task.
         lock = _resolve(setup, python["request"], root)
         if not host["builds_early"]:
             return
@@ -157,7 +157,10 @@ def _environment(setup: Setup, packages: object, build: Callable[[Uv, str], None
 
 
 def _rebuilding_run(venv: str, asking: str) -> str:
-    """Return the latest run that wanted the local packages of `venv` built again, or "". `asking` is a new one."""
+    """Return the latest run that wanted the local packages of `venv` built again, or "".
+
+    `asking` is the current run if it has `--no-cache`, and otherwise "". It is recorded as the latest such run.
+    """
     try:
         with open(f"{venv}/{RUNS_FILE}", encoding="ascii") as file:
             first, latest = file.read().split()

@@ -59,7 +59,7 @@ class Expected(NamedTuple):
     may_be_edited: bool
 
     def allows(self, origin: Origin) -> bool:
-        """Return whether an object may be the work of that upstream task."""
+        """Return whether an upstream task's edit can explain an object with this `origin`."""
         return self.may_be_edited and (origin.sha256 in ("", self.sha256) or origin.workflow == self.workflow)
 
 
@@ -178,8 +178,8 @@ def _keep_own_files(path: str, prefix: str, origins: dict[str, Origin], expected
         if not all(expected.allows(found[name]) for name in sums):
             raise _changed(uri)
         return False
-    producer = min(own.values(), key=lambda origin: origin.modified)
-    stale = []
+    producer = min(own.values(), key=lambda origin: origin.modified)  # the artifact's oldest object
+    stale = []  # The loop applies the module's table to the objects that lack the artifact's tag.
     for name in sorted(sums.keys() - own.keys()):
         origin = found[name]
         if origin.workflow in (producer.workflow, expected.workflow) and origin.task != producer.task:

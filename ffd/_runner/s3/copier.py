@@ -3,9 +3,15 @@
 The task wrapper runs this module in a Python environment that has obstore. It reads one request as JSON from stdin, and
 prints the result as JSON.
 
-Only the settings in the request are used, which `credentials` has chosen.
+    The request has     Action
+    `is_upload` set     upload `path`
+    `version_of`        compute the version of an upstream task's artifact, without downloading it
+    `artifact`          download such an artifact to `path`, and verify it (`checks`)
+    `path`              download any other input
+    none of these       check the credentials
 
-`transfers` builds the request. `checks` verifies downloaded artifacts, and `ranges` downloads large objects.
+`transfers` builds the request. Only its settings are used, which `credentials` has chosen. `ranges` downloads large
+objects.
 """
 
 from __future__ import annotations
@@ -31,7 +37,7 @@ PARALLEL_COUNT = 8  # objects in flight, or parts of one uploaded file
 PART_BYTES, MAX_PARTS_COUNT = 8 << 20, 10_000  # S3 allows at most 10,000 parts for an object
 UPLOAD_BUFFER_BYTES = 256 << 20  # A file with very large parts has fewer in flight, but at least two.
 MAX_OBJECTS_COUNT = 500_000
-SILENCE = timedelta(minutes=2)
+SILENCE = timedelta(minutes=2)  # how long a request may receive no data
 _TRUE_WORDS = ("1", "true", "on", "yes", "y")  # as obstore reads them
 _IP_ADDRESS = re.compile(r"[0-9.]+|.*:.*")
 

@@ -56,6 +56,7 @@ class Host:
         self._has_exited = self._is_greeted = False
         self._scrollback = Scrollback()
         self._viewer: socket.socket | None = None
+        # The bytes from the viewer, those for the viewer, and the keys that the terminal has not taken yet.
         self._received, self._unsent, self._keys = bytearray(), bytearray(), bytearray()
         self._used_s = time.monotonic()
         self._has_printed = False  # since the last look at the task's activity
@@ -167,6 +168,7 @@ class Host:
                 self._greet(json.loads(body))
 
     def _greet(self, hello: dict[str, Any]) -> None:
+        """Answer a viewer's first frame: send it the earlier output, and start the shell if there is none yet."""
         self._is_greeted = True
         self._unsent += frame(OUTPUT, self._scrollback.start_viewer(hello["viewer"], hello["shown_bytes"]))
         if self._shell:
@@ -195,9 +197,11 @@ class Host:
             os._exit(127)
 
     def _credential_notices(self) -> list[str]:
+        """Return the messages about changed files that will not be stored because they look like credentials."""
         return find_changes(self._settings["root"], self._settings["since_ns"], os.environ["FFD_SPOOL_DIR"]).notices
 
     def _say_farewell(self, reason: str, notices: Sequence[str] = ()) -> str:
+        """Send the viewer the remaining output and the `notices`, and disconnect it. Return `reason`."""
         for _ in range(2):  # A terminal holds less output than this.
             if self._shell and self._scrollback.unsent_bytes < KEPT_BYTES - READ_BYTES:
                 self._read_terminal()

@@ -2,6 +2,9 @@
 
 The task wrapper calls `provide_checkpoint` and later `provide_commands`. The *source* is the task or ended shell that
 this shell reproduces. `ffd.views.shell_source` describes the settings in `shell`.
+
+The commands are small scripts on the shell's PATH. `COMMAND` runs `shell.main`, and `TASK_COMMAND` runs the source's
+program again. When the shell ends, ffd stores the files below `root` that have changed after `since_ns`.
 """
 
 from __future__ import annotations

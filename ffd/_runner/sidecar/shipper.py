@@ -114,7 +114,7 @@ class Shipper:
             time.sleep(min(POLL_S, wait_s - waited_s) if waited_s < wait_s else POLL_S)
 
     def _back_off(self, error: Exception) -> None:
-        """Wait after a failure. In a long outage the delay is the daemon's last pace, so no crowd greets its return."""
+        """Wait after a failure. The delay grows up to the daemon's last `quiet_ms`, to spread out the retries."""
         if not self._retry_s:
             notice(f"cannot send the task's log, retrying: {error}")
         self._retry_s = min(2 * self._retry_s or FIRST_RETRY_S, max(RETRY_S, self._quiet_s))

@@ -41,7 +41,7 @@ SCAN_COUNT = 1_000  # records per read when a search has to skip entries
 MAX_SCANS = 50  # rounds of reads per request; the client continues from the returned position
 MAX_TIME_MS = (1 << 64) // 1_000_000 - 1  # the latest time that fits in an ID
 POSITION = re.compile(r"[0-9a-f]{20}")  # an entry's ID
-SHORT_CHARS = 40  # every token is longer
+SHORT_CHARS = 40  # shorter text cannot contain a token, so it needs no masking
 TOKEN = re.compile(r"ffd_[\w-]{43}|eyJ[\w-]{8,}\.[\w.-]{28,}")  # a user token or a JWT, pasted in place of a name
 _serial = itertools.count(secrets.randbelow(1 << 16))  # keeps IDs distinct if the clock is coarse
 
@@ -194,6 +194,7 @@ async def search(
     indexes = [[_by_user(user)]] if user else []
     if projects:
         indexes.append(list(dict.fromkeys(map(_by_project, projects))))
+    # The bounds are positions among the IDs. These are hexadecimal, so "g" sorts after all of them.
     start, end = _position(since_at_ms), min(_position(until_at_ms or MAX_TIME_MS), before or "g")
     found: list[AuditEntry] = []
     size = limit

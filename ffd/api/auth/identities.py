@@ -1,7 +1,7 @@
 """What the daemon remembers of each user's expiring credentials, for the work that it does on their behalf.
 
-The rule is that a later check uses the same identity as the check that accepted the work, unless newer credentials have
-replaced it. Suppose that Ana's requests come with these tokens:
+Such work, like the run of a schedule, has no request with a token. Its permissions are therefore checked against the
+groups and claims of the user's newest known credentials. Suppose that Ana's requests come with these tokens:
 
     issued   groups           remembered afterward
     09:00    gamma            gamma
@@ -42,7 +42,7 @@ LOOKALIKES = str.maketrans(
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """The stored fields of a `Principal`. Formats 5 and 6 have only the first two."""
+    """The stored fields of a `Principal`. Storage formats 5 and 6 have only the first two."""
 
     expires_at_ms: int = 0
     groups: tuple[str, ...] = ()
@@ -107,7 +107,7 @@ async def remember_groups(records: Records, principal: Principal) -> None:
         return
     name = principal.name
     seen = await remembered(records, name)
-    # A CI system can have a user for each branch, and the claims of a job are stored with its schedules.
+    # Store nothing for a CI job without groups: each branch can be a user, and a job's schedules keep its claims.
     if principal.is_job and not principal.groups and seen is NEVER_SEEN:
         return
     identity = identity_of(principal)

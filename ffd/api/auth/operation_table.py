@@ -1,4 +1,7 @@
-"""The description of each API operation, which gRPC, HTTP, the audit log and `ffd can` share."""
+"""The access rules of each API operation, which gRPC, HTTP, the audit log and `ffd can` share.
+
+The table's keys are the *verbs* that handlers and routes declare. `authz` and `request_context` apply the rules.
+"""
 
 from __future__ import annotations
 

@@ -156,7 +156,7 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         return holds(self.principal, _need(verb), project)
 
     def may_enter_own(self, project: str | None) -> bool:
-        """Return whether the caller needs no `exec` role for its own workflows in `project`, or in any if None."""
+        """Return whether the caller may `ffd exec` into its own runs without the `exec` role. None is any project."""
         return self.exec_own_tasks and may_enter_own(self.principal, project)
 
     def require(self, verb: str, project: str, target: str = "", *, owner: str = "") -> None:
@@ -198,8 +198,9 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None, *, target: str = "") -> Answer:
         """Execute a command, and write its audit entry in the same commit as the command and its `attachment`.
 
-        `target` is the handle of the workflow that the command changes. A repeated idempotency key changes nothing, so
-        it gets no entry.
+        `attachment` is a function that returns further records to write, given the command's result. `target` is the
+        handle of the workflow that the command changes. A repeated idempotency key changes nothing, so it gets no
+        entry.
         """
         await self.recheck()
         action, changed, detail = audit.describe(command, target)

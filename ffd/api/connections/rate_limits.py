@@ -77,7 +77,7 @@ class RateLimits:
         self._failures = TokenBuckets(limits.failed_logins_count / 60, limits.failed_logins_count, now_s)
         self._queues: dict[str, _TeamQueue] = {}
         self._priority_until_s = -math.inf
-        self._last_team = ""
+        self._last_team = ""  # of the latest request; the two times are that request's, and any other team's latest
         self._last_request_s = self._other_team_request_s = -math.inf
 
     def check_caller(self, name: str) -> None:

@@ -12,6 +12,8 @@ their team has no room. For example, with a limit of 100:
     research 100, robotics 50     from a task of robotics        rejected, with the time to wait
 
 A rejected connection counts as unauthenticated, so it can be closed to make room for another.
+
+The servers call `accept` for a new connection, `admit` once a request is authenticated, and `release` when it closes.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ ANONYMOUS_COUNT = 2_000  # unauthenticated connections per listener, if the limi
 LIMIT, OPEN_FILES = "limits.connections_count", "ulimit -n"  # the two things that limit connections
 # Fractions of the file descriptors that TCP connections may use. They apply if they are below the limit.
 TASKS_FD_FRACTION = 0.6  # the limit for tasks
-TASKS_OVERDRAFT_FD_FRACTION = 0.8  # with teams that exceed this limit because they are below their share
+TASKS_OVERDRAFT_FD_FRACTION = 0.8  # the hard limit; only a team below its fair share may pass the previous one
 ROOM_FD_FRACTION = 0.9  # beyond this, a new connection replaces an unauthenticated one
 
 
@@ -61,7 +63,7 @@ class TeamConnections:
             bound.socket.on_rejected = lambda: self._on_rejected(OPEN_FILES)
 
     def accept(self, bound: BoundSocket, count: int, transport: asyncio.BaseTransport) -> bool:
-        """Add a new connection, with which the listener has `count`. Return False if the listener has no room."""
+        """Add a new connection, or return False if the listener has no room. `count` is its total, with this one."""
         if not self.make_room(bound, count, transport):
             self._on_rejected(LIMIT)
             return False

@@ -1,4 +1,8 @@
-"""The gRPC services Logs, Cluster and grpc.health.v1."""
+"""The gRPC services Logs, Cluster and grpc.health.v1.
+
+`Cluster` covers nodes, the queue, tenants, quotas and the daemon itself. A handler only decodes its request and calls
+`Access` or an operation. Its decorator (see `server`) names the operation, and checks the caller's permission for it.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The `Exec` gRPC service, which runs commands in replicas, forwards connections to them and copies their files.
 
-Each direction of a call is copied by one loop that waits for the receiver, so a slow reader slows the writer down.
+Each call is an `ExecSession`. Its `first` request selects the replica, and the `rest` carry the client's input. Each
+direction is copied by one loop that waits for the receiver, so a slow reader slows the writer down.
 """
 
 from __future__ import annotations
@@ -187,6 +188,7 @@ async def _find(session: ExecSession, replica: pb.ReplicaRef) -> tuple[RunningAt
 
 
 def _rank_of(replica: pb.ReplicaRef) -> int | None:
+    """Return the requested rank, or None for the default: the first rank of a gang role that is not a service."""
     return None if replica.is_lead and not replica.role else replica.rank
 
 

@@ -93,7 +93,7 @@ def unary(
                     await access.recheck()
                     notes.collect()
                     reply = await method(self, access, (authorization, request) if with_authorization else request)
-                if header := notes.header():
+                if header := notes.header():  # messages for the user that the handler has added
                     await stream.send_initial_metadata(metadata=header)
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
@@ -340,7 +340,7 @@ class _Connection(CoalescingProtocol):
         self.processor.process_stream_reset(event)
 
     def _count_reset(self) -> None:
-        if self._resets.take(""):
+        if self._resets.take(""):  # A wait above 0 means that the rate is exceeded.
             asyncio.get_running_loop().call_soon(self._go_away, ErrorCodes.ENHANCE_YOUR_CALM)
 
     def _go_away(self, code: ErrorCodes) -> None:

@@ -88,12 +88,12 @@ async def search(call: Call) -> LogMatches:
 
 
 def _matches_in(chunk: LogChunk, text: str, is_full: bool) -> LogMatches:
-    """Search the complete lines and states in a chunk. `is_full` says that the chunk ends at the size limit."""
+    """Search a chunk up to its last newline or carriage return. `is_full` says that it ends at the size limit."""
     data = chunk.data
     end = next_start = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
-    if not chunk.eof and not is_full:  # A gap ends the last line.
+    if not chunk.eof and not is_full:  # Missing bytes follow, so the last line will never be completed.
         end = next_start = len(data)
-    elif not chunk.eof and not end:  # Pieces of a long line overlap by too little to repeat a match.
+    elif not chunk.eof and not end:  # One line fills the chunk. The next search overlaps it by less than `text`.
         end = len(data)
         next_start = max(min(1, end), end + 1 - len(text.encode()))
     found = islice(find_text(data[:end], text), MAX_MATCHES + 1)

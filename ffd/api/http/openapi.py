@@ -1,4 +1,7 @@
-"""Generate the OpenAPI 3.1 description from the route table."""
+"""Generate the OpenAPI 3.1 description from the route table.
+
+A route's `newer` type is its response with `version=1`, and `document` means that its body is a workflow file.
+"""
 
 from __future__ import annotations
 

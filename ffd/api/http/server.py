@@ -208,6 +208,12 @@ class HttpServer:
         return True
 
     def _handler(self, route: Route) -> Next:
+        """Build the aiohttp handler of a route.
+
+        An ordinary call must finish within `limits.request_ms`. For a transfer, a route that `waits` and an event
+        stream, that limit covers only reading the request.
+        """
+
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 with anyio.fail_after(
@@ -434,6 +440,7 @@ def _wants_stream(request: web.Request, route: Route) -> bool:
 
 
 async def _add_notes(request: web.Request, response: web.StreamResponse) -> None:
+    """Add the header with the messages for the user that the handler has collected (see `notes`)."""
     response.headers.update(notes.header())
 
 

@@ -22,7 +22,7 @@ from ffd.api.operations.artifact_files import ArtifactFiles, Entry, Stamp
 
 REMEMBERED_COUNT = 64  # artifacts
 REMEMBERED_FILES_COUNT = 200_000
-READS_COUNT = 16  # for each call of a thread, which cannot be cancelled
+READS_COUNT = 16  # pieces that a thread reads in one call, which must be short because it cannot be cancelled
 
 
 class _FileChecksum:
@@ -41,8 +41,8 @@ class ArtifactCheck:
         self._name = name
         self._recorded = recorded
         self._lock = anyio.Lock()
-        self._intact: dict[str, Stamp] = {}  # the files when the artifact last had its checksum
-        self._changed: dict[str, Stamp] | None = None  # the files when it last had another one
+        self._intact: dict[str, Stamp] = {}  # the files' versions at the last check that passed
+        self._changed: dict[str, Stamp] | None = None  # their versions at the last check that failed
         self.checksums: dict[str, _FileChecksum] = {}
 
     async def entries(self, files: ArtifactFiles) -> list[Entry]:

@@ -37,7 +37,7 @@ from ffd.proto.ffd.v1.live_pb2 import LivePageUpdate
 
 MAX_REFRESHES_PER_S = 5
 CPU_SHARE = 0.02  # the fraction of one CPU core available for refreshing all pages
-SCAN_SHARE = 0.05  # the fraction of the time for which one page may scan the store, whose threads are not metered
+SCAN_SHARE = 0.05  # the fraction of the time that one page may spend on store scans, which `CPU_SHARE` misses
 IDLE_REFRESH_S = 2.0  # also refresh without commits, because progress and elapsed times are not committed
 
 

@@ -2,6 +2,9 @@
 
 A project's admin manages the roles in that project and its subprojects, but only roles that it holds itself. An admin
 of all projects manages every role.
+
+A *subject* is a user or a group, such as `user:ana`. A *binding* gives a subject a role in a project. It comes from the
+daemon's settings, or is *stored* by `ffd role grant` in the subject's record. Only stored roles can be revoked here.
 """
 
 from __future__ import annotations
@@ -116,7 +119,7 @@ def _checked(access: Access, subject: str, role: str, project: str) -> tuple[str
     else:
         access.check_project(project)
     principal = access.principal
-    # `operate` reaches beyond the project, and `exec` is not part of `admin`.
+    # A project's admin may not pass on `operate`, which covers all nodes, nor `exec`, unless it has that role too.
     if not holds(principal, "admin") and (
         role == "operate" or (role == "exec" and not holds(principal, role, project))
     ):

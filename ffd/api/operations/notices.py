@@ -1,4 +1,7 @@
-"""The operation behind `ffd notify`, which reads and changes the caller's *wishes*: the news that they want about runs.
+"""The operation behind `ffd notify`, which reads and changes the caller's subscriptions, called *wishes*.
+
+A *notice* is a message to a user about a run, for example that it has failed. A wish lists the kinds of notices that
+the user wants, either for one run or for all their runs (`mine`).
 
 `ffd.daemon.notices` sends the messages, through a *sink* that the operator has configured. A request never names a
 recipient: an address comes from the operator's settings or from the user's login. Each user has one record with their
@@ -33,7 +36,7 @@ SHOWN_RUNS_COUNT = 20
 
 
 class Wishes(msgspec.Struct, frozen=True):
-    """The kinds of news that a user wants about all their runs, and about single runs by ID, oldest wish first."""
+    """The kinds of notices that a user wants about all their runs, and about single runs by ID, oldest wish first."""
 
     user: str
     mine: tuple[str, ...] = ()

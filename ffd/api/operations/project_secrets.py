@@ -4,8 +4,8 @@ No response, error or audit entry contains a value. An invalid name is not quote
 was typed in the wrong place.
 
 A secret belongs to a project. A *personal* one (`--mine`) also has an owner, whose runs get it instead of the
-project's. Values are encrypted with the first key in the daemon's key file. The key of a *record* is only its name in
-the store.
+project's. Values are encrypted with the first key in the daemon's key file. In the code, `key` is not such a key, but
+the name of a secret's record in the store. `view` is the cached dict of these records.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class ProjectSecrets:
             elif not force:
                 hint = f"store your own with `ffd secret set {name} --mine`, or add --yes to replace it for everyone"
                 _refuse_others_value(access, wanted, view[key], hint)
-            # If secrets exist, the key file was lost. A new one would hide that, and a restore would overwrite it.
+            # Create the key file only for the first secret. Later, a missing file was lost, and must be restored.
             if not view:
                 await _to_completion(anyio.to_thread.run_sync(key_file.create_if_missing))
             keyring = await anyio.to_thread.run_sync(key_file.read)

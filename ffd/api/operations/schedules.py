@@ -12,6 +12,9 @@ the permissions, `schedule_triggers` checks `on`, and `schedule_contents` descri
 
 Each change happens under the schedule's lock (`Locked`). *News* is a `ReportSchedule` command, which emits an event
 about the schedule, for example that it was paused or that a run was skipped.
+
+A schedule's runs are submitted as its *owner*, the user who last set or resumed it. Its *author* is the user who last
+set it. With `on`, each success of the named workflow leaves a `Success` record, which `trigger` turns into a run.
 """
 
 from __future__ import annotations
@@ -135,7 +138,10 @@ class Locked:
             await self._engine.ask(news, lambda answer: changes if isinstance(answer, ScheduleReported) else {})
 
     async def pause(self, access: Access | None, page: SchedulePage, reason: str, by: str = "") -> SchedulePage:
-        """Store `page` as paused, in one commit with its event. Without `access`, there is no audit entry."""
+        """Store `page` as paused, in one commit with its event. Without `access`, there is no audit entry.
+
+        `by` is the user who asked for the pause, or "" if the daemon pauses the schedule itself.
+        """
         page = replace(page, paused=reason, next_at_ms=0)
         news = _news(page, "paused", reason, by)
         if access is None:
@@ -259,7 +265,7 @@ class Schedules:
         return replace(_with_upcoming(page), owner_display_name=(await display_names(self._engine))(page.owner))
 
     def _with_waiting(self, page: SchedulePage) -> SchedulePage:
-        """Add why a due run has not started to the history. That entry is never stored."""
+        """If an error is delaying a due run, add that error to the page's history. This entry is never stored."""
         run = self._waiting.get(f"{PAGES}{page.project} {page.name}")
         if run is None or page.paused:
             return page
@@ -398,6 +404,7 @@ class Schedules:
         return await for_run_of(access, locked.key, page), reason
 
     async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
+        """Start a run for the latest due time within the catch-up period, and record earlier times as missed."""
         access, reason = await self._owner_access(locked, page)
         earliest_ms = max(page.next_at_ms, now_ms - max(page.timetable.catch_up_ms, MIN_CATCH_UP_MS))
         times = takewhile(lambda at_ms: at_ms <= now_ms, timetables.times_after(page.timetable, earliest_ms - 1))
@@ -408,7 +415,7 @@ class Schedules:
             if not due_ms:
                 await locked.note_omission(access, self._advanced(page, now_ms), missed)
                 return missed
-            page = _noted(page, missed)  # The schedule catches up, so a restart of the daemon mails nobody.
+            page = _noted(page, missed)  # No event is emitted, because a run starts after all.
         return await self._run_or_explain(access, reason, locked, self._advanced(page, now_ms), due_ms)
 
     async def _run_or_explain(
@@ -526,6 +533,7 @@ class Schedules:
     # -------------------------------------------------------------------------------------------------------- lookup
 
     def _advanced(self, page: SchedulePage, now_ms: int = 0) -> SchedulePage:
+        """Return `page` with its next future time."""
         return replace(page, next_at_ms=next(timetables.times_after(page.timetable, now_ms or self._now_ms()), 0))
 
     @asynccontextmanager

@@ -102,7 +102,7 @@ async def set_quota(
         if_exists: Refuse the change unless each resource already has a quota (True), or has none (False).
     """
     fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
-    condition = {} if if_exists is None else {"if_exists": if_exists}  # Other requests keep their digests.
+    condition = {} if if_exists is None else {"if_exists": if_exists}  # None must not change the request's digest.
     path = path_of(access, tenant)
     return await _send_command(access, SetQuota, path, key, changes=fields, replace=replace, **condition)
 

@@ -1,5 +1,8 @@
 """Validate a schedule's timetable and compute its times.
 
+A timetable has a cron expression, the word `never`, or `on`, which names a workflow whose successes start the runs.
+Only a cron expression has times.
+
 At a clock change, a schedule for a fixed time of day still runs once. In Berlin, `30 2 * * *` runs at 03:00 on the day
 on which 02:30 does not exist, and only at the first 02:30 on the day that has two. A schedule whose minute or hour
 starts with `*` runs whenever the clock shows one of its times.
@@ -40,7 +43,7 @@ YEARS = range(1971, 9999)  # in which an extra run's time can be
 
 
 def check(timetable: Timetable, now_ms: int) -> None:
-    """Raise `Refusal` (`invalid`) unless the timetable is valid, and has a future time, has `on` or is `never`."""
+    """Raise `Refusal` (`invalid`) unless the timetable is valid. A cron expression must match a future time."""
     cron, zone = ALIASES.get(timetable.cron, timetable.cron), timetable.timezone
     if timetable.overlap not in OVERLAP_POLICIES:
         hint = f"use one of {', '.join(OVERLAP_POLICIES)}"

@@ -59,7 +59,8 @@ _DELETES = re.compile(r"(?<![\w-])rm\s")
 class _Use(NamedTuple):
     """How a task runs a script.
 
-    `variables` has the variables of Slurm and other systems that it gets. See `script_mistakes` for the last three.
+    `variables` has the variables of Slurm and other systems that it gets. `may_refuse` says that an unsafe `rm` in it
+    refuses the submission, instead of causing a warning. See `script_mistakes` for the last three fields.
     """
 
     variables: frozenset[str]
@@ -112,13 +113,17 @@ class JobScripts(NamedTuple):
 
 
 def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobScripts:
+    """List the scripts that tasks run, and check those that are in the workflow file.
+
+    `inherits_terminal` says that the tasks get the variables of the submitter's terminal.
+    """
     inline, paths = list[str](), dict[tuple[str, _Use], str]()
     names: dict[str, str] = {}  # of the scripts in the workflow file, by their text
     sbatch_paths: dict[str, None] = {}
     fanout_paths: dict[str, str] = {}
     last_paths: set[str] = set()
     run_paths: set[str] = set()
-    mistakes: list[str] = []  # of the first inline file that has any, which need not be the first with a warning
+    mistakes: list[str] = []  # the certain mistakes of the first inline file that has any
     for task in tasks:
         names.setdefault(task.script or _quoted_command(task), f"the script of `{task.name}`")
         if task.kind == "sbatch":
@@ -214,6 +219,7 @@ def _variables(task: Task, command: str) -> frozenset[str]:
 
 
 def _handled(script: str) -> set[str]:
+    """Return the Slurm variables that a script sets or tests, and therefore does not rely on."""
     return {assigned or tested for assigned, tested in _SET_OR_TESTED.findall(script)}
 
 

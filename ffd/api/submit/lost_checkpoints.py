@@ -126,6 +126,7 @@ def _loss(
         return None
 
     is_pod = capabilities.claims is not None
+    # With code or inputs, each attempt has a new private directory, unless `workdir` is absolute.
     is_private = (has_code or has_inputs(task.env)) and not workdir.startswith(("/", UNKNOWN))
     is_absolute = path.startswith("/")
     has_fixed_place = is_absolute or (workdir and not is_private)

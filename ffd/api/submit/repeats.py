@@ -114,11 +114,12 @@ def _with_doubts_of(original: StoredRun, doubt: str) -> str:
 
 
 def changes_job(request: Submission) -> bool:
-    """Return whether a repeat brings the file of a one-line job with other options. That file brings no code."""
+    """Return whether the request has a new file for a one-line job, with other options. It keeps the job's code."""
     return bool(request.source) and request.filename == COMMAND_FILENAME
 
 
 def _brings_directory(request: Submission) -> bool:
+    """Return whether the request has the caller's own workflow file, and so uses the caller's files too."""
     return bool(request.source) and not changes_job(request)
 
 
@@ -293,6 +294,10 @@ class Repeat:
             raise _conflict(message, f"restore them with `ffd code get {row.handle} DIR`, and edit them there")
 
     def _check_artifacts(self, collisions: tuple[Collision, ...], base_dir: str) -> None:
+        """Refuse to overwrite another run's artifact, except in the caller's own directory with --here.
+
+        A collision without an `artifact` is a shared checkpoint directory, which `_check_checkpoints` handles.
+        """
         checkpoints = {each.path for each in collisions if not each.artifact}
         for each in collisions:
             is_in_own_directory = bool(base_dir) and f"{each.path}/".startswith(posixpath.join(base_dir, ""))
@@ -307,7 +312,10 @@ class Repeat:
             )
 
     def _check_checkpoints(self, collisions: tuple[Collision, ...], has_leftovers: bool) -> None:
-        """Allow only the checkpoints of the original, and only on request. Refuse such a request if it finds none."""
+        """Refuse to share a checkpoint directory, unless it is the original's and the request has `keep_checkpoints`.
+
+        Also refuse that option if it would have no effect. `has_leftovers` is the result of `_sends_checkpoints`.
+        """
         handle = self.original.row.handle
         shared = [each for each in collisions if not each.artifact]
         otherwise = "change a parameter that `checkpoint.path` uses, or the path itself"

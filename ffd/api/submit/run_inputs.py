@@ -25,7 +25,7 @@ from ffd.errors import Refusal
 from ffd.protocol.shapes import SCHEDULE_LABEL
 
 NEWEST_SELECTORS = ("", "latest", "succeeded")
-NO_RUN_YET = ".0"  # No run has this number.
+NO_RUN_YET = ".0"  # ends the handle of a trigger that has never succeeded; no run has this number
 AWAITED_HINT = (
     "an input is resolved at submission, even with `after`; submit this once that task has succeeded,"
     " or use `ffd schedule set --on`"
@@ -36,7 +36,8 @@ async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput], trigg
     """Add `run_inputs` to the reviewed spec. Raise `Refusal` if one of them names no stored artifact of the project.
 
     `kept` has the references that an earlier version of the run has resolved. A schedule may name a run that does not
-    exist yet, so setting one only warns. The newest success of its `trigger` stands in for the future ones.
+    exist yet, so setting one only warns. `trigger` is the `on` of such a schedule, or "". The newest success of that
+    workflow then stands in for its future ones.
     """
     if await _needs_no_inputs(review):
         return

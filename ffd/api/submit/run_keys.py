@@ -11,8 +11,8 @@ run. A *personal secret* comes from `ffd secret set --mine`. This table says who
 | A repeat                                             | Gets a copy              | Must bring their own      |
 | A shell for one of its tasks                         | Gets a copy              | Runs without them         |
 
-A colleague may change a run that has neither. It then never gets a personal secret, and nor do its submitter's repeats
-and shells, which would run the colleague's code (`Workflow.withholds_personal_secrets`).
+A colleague may change a run that has no keys and no personal secrets. That run then never gets a personal secret. Nor
+do its submitter's repeats and shells, which would run the colleague's code (`Workflow.withholds_personal_secrets`).
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ async def encrypt_keys(access: Access, values: Mapping[str, str]) -> bytes:
 
 
 def for_copy_of(access: Access, original: Workflow) -> Access:
-    """Return the caller's access for a repeat or a shell that is made from the run `original`."""
+    """Return the access for a repeat or a shell of `original`, without personal secrets if a colleague changed it."""
     is_withheld = original.withholds_personal_secrets and original.by == access.principal.name
     return replace(access, withholds_personal_secrets=is_withheld)
 

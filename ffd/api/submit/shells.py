@@ -47,7 +47,7 @@ TASK = {
     "artifacts": {"files": {"path": f"$FFD_SPOOL_DIR/{FILES}", "store": True, "store_on_failure": True}},
 }
 TRIAL_TASK = TASK | {"run": f"{WATCH_LEASE}\nexec {COMMAND} serve"}
-TRIAL_IDLE = "365d"  # A trial's command may be silent, and its lease ends the shell instead.
+TRIAL_IDLE = "365d"  # A trial's command may be silent. Its shell ends when the client stops renewing a lease.
 MIN_IDLE_MS = 1_000
 LISTED_COUNT = 5
 

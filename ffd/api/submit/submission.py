@@ -374,7 +374,10 @@ class Submitter:
         return results
 
     async def _resolves_after_early(self, access: Access, submission: Submission) -> bool:
-        """Return whether preparing a submission resolves its `after`, because its inputs name runs."""
+        """Return whether `_prepare` will look up the runs in `after`, which must then already be stored.
+
+        That happens for a repeat, and for a workflow whose inputs name runs. Otherwise, the core looks them up later.
+        """
         if submission.from_run:
             return bool(submission.after)
         self._check_request(submission)
@@ -386,7 +389,7 @@ class Submitter:
         )
 
     async def _wait_for_turn(self, access: Access) -> None:
-        """Charge half a request to the team's rate limit. An entry of a batch pays to compile, and again to start."""
+        """Charge half a request to the team's rate limit. Each entry of a batch does so to compile, and to be sent."""
         await self._rates.wait_for_turn(access.team, cost=0.5, max_wait_s=math.inf)
 
     async def _send_all(
@@ -424,7 +427,7 @@ async def _resolve_run_inputs(
 
 
 def _records_of_keys(command: Submit, answer: Answer | FfdError | None) -> Changes:
-    """Return the record with the submitter's keys if the command has created a run."""
+    """Return the record with the submitter's `--env` credentials (see `run_keys`) if the command has created a run."""
     if not command.encrypted_keys or not isinstance(answer, Accepted) or answer.duplicate:
         return {}
     return {run_secrets.record_key(answer.workflow): command.encrypted_keys}

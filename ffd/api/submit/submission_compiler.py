@@ -91,7 +91,7 @@ class SubmissionCompiler:
         """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid.
 
         A small file without sub-workflows or YAML anchors is compiled at once, on the event loop. Any other file waits
-        for the turn of the caller's `team`. `Given` describes `is_python`.
+        for the turn of the caller's `team`. For an update, `is_python` says whether the run was defined in Python.
         """
         given = Given(submission.params, submission.params_text, is_python=is_python)
         digest = hash_source(submission)

@@ -75,8 +75,8 @@ class FirstProgram:
         self.python = ""
         self._task = task
         self._directory = ""
-        self._knows_lookup = True
-        self._depth = 0
+        self._knows_lookup = True  # false once a command may have changed the PATH or the Python
+        self._depth = 0  # of nested `sh -c` scripts
         # The paths that an input or an earlier command may create. "." stands for any path.
         self._supplied = [join_path(path) for path in (*input_uris(task.env), *task.file_names)]
         if not isinstance(task.workdir, str) or "$" in task.workdir or task.workdir.startswith("~"):
@@ -96,7 +96,7 @@ class FirstProgram:
 
     def _read_script(self, script: str, launcher: Sequence[ShellWord] = ()) -> None:
         for command in ShellScript(script).commands[:COMMANDS_COUNT]:
-            if command.end in ("(", ")", "||", " "):  # It defines a function, or is allowed to fail.
+            if command.end in ("(", ")", "||", " "):  # a function, a command that may fail, or a keyword such as `if`
                 return
             words = [*launcher, *command.words]
             if any(_SUBSTITUTION.search(word.text) for word in words):

@@ -1,4 +1,4 @@
-"""The `ffd daemon` commands. The daemon itself is in `ffd.daemon`, and its life cycle in `lifecycle`."""
+"""The `ffd daemon` commands. The daemon itself is in `ffd.daemon`, and its life cycle in `ffd.cli.lifecycle`."""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Each check reports `ok`, `warn` or `fail`, and may suggest a fix. The checks do not repair anything, and they remove
 their temporary files.
+
+`CHECKS` examine this machine, and always run. With a settings file or a runtime, `doctor` also checks those settings.
+Last come the daemon itself, and its nodes, quotas and schedules.
 """
 
 from __future__ import annotations

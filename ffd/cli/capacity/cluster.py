@@ -1,4 +1,7 @@
-"""The `ffd nodes`, `ffd gpus` and `ffd queue` commands, including node cordon and drain."""
+"""The `ffd nodes`, `ffd gpus` and `ffd queue` commands, including node cordon and drain.
+
+The `holds` of a node are the attempts that run on it. They are unrelated to the scheduler's holds for waiting gangs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The `ffd policy` commands. `ffd.cli.policy` does the work."""
+"""The `ffd policy` commands. `ffd.cli.policy` does the work.
+
+`diff` and `apply` compare the file with the daemon's state, which gives a `Plan`: the changes to show, and the requests
+that make them. `apply` makes the plan again after the user has confirmed it, because the state may have changed.
+"""
 
 from __future__ import annotations
 

@@ -239,6 +239,7 @@ def _node_failures(args: SimulateOptions) -> NodeFailures | None:
         "--checkpoint-every": args.checkpoint_every_ms,
     }
     for option, value in {**durations, "--failure-seed": args.failure_seed}.items():
+        # The interval also applies to tasks with `checkpoint.each`, which only --live and --submit can bring.
         is_for_readers = option == "--checkpoint-every" and (args.live or args.submits)
         if value is not None and args.node_mtbf_ms is None and not is_for_readers:
             raise click.UsageError(f"{option} applies only to node failures; add --node-mtbf")

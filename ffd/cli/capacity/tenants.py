@@ -311,6 +311,7 @@ def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
                 f'"{change}": expected RESOURCE=AMOUNT or RESOURCE.FIELD=AMOUNT, e.g. gpus.borrow=16'
             )
         pairs.append((name, value))
+    # Compare what each argument asks for by itself with the combined result of all arguments.
     finals = quota_changes(pairs, _comparable_amount)
     for position, (name, value) in enumerate(pairs):
         if value == "none" and name in dict(pairs[position + 1 :]):

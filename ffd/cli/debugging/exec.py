@@ -108,7 +108,7 @@ async def run_command(client: Client, first: pb.ExecRequest, has_input: bool) ->
         first.MergeFrom(pb.ExecRequest(terminal=terminal_size(), term=os.environ.get("TERM", "")))
     printer, has_terminal = Printer(first.all_ranks), first.HasField("terminal")
     send, requests = anyio.create_memory_object_stream[pb.ExecRequest]()
-    received = 0
+    received = 0  # the signal that has stopped this process, if any
 
     async def handle_signals(signals: AsyncIterator[int]) -> None:
         nonlocal received

@@ -2,6 +2,9 @@
 
 `ffd.plugins._runtime.file_sender` describes the stream. It comes from the task's own container, so nothing in it is
 trusted. The copy is collected in a hidden directory, and appears at its destination only after the record `end`.
+
+The stream has one JSON *record* on each line. A record creates a file, directory or link, announces the size of the
+raw `data` that follows, or reports a problem. A file that was not read whole gets the suffix `INCOMPLETE`.
 """
 
 from __future__ import annotations

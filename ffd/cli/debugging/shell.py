@@ -124,7 +124,7 @@ def shell(
 
 
 async def _use_through_gaps(client: Client, opened: ShellSession, handle: str, detach: bool) -> int:
-    """Use a shell, and wait for a remote daemon as long as `ffd wait` does."""
+    """Use a shell. If a remote daemon becomes unavailable, wait for it as long as `ffd wait` does."""
     client._outlast_failovers()
     try:
         return await use_shell(opened, handle, detach)
@@ -184,7 +184,7 @@ def _run_trial(
             if page := await _unfinished_shell(client, target, {}):
                 hint = f"to run a command in it, use `ffd exec {page.handle} -- COMMAND`"
                 raise Refusal(f"{page.handle} is a shell that has not ended", code="conflict", hint=hint)
-            # While the question is open, a newer run may take the name.
+            # Use the run's ID, because a newer run may take its name while the user is asked to confirm.
             origin = await pinned(client, target)
             origin = origin._replace(workflow=str((await client.get(origin.workflow)).id))
             origin = await with_rank(client, origin, None)

@@ -103,7 +103,7 @@ class ShellSession:
         return None
 
     async def check_access(self) -> None:
-        """Raise `Refusal` if the running shell may not be entered, which only an attempt can tell on Kubernetes."""
+        """Raise `Refusal` if the running shell may not be entered, which on Kubernetes only trying can show."""
 
         async def ignore(response: pb.ExecResponse) -> None:
             pass
@@ -173,7 +173,7 @@ class ShellSession:
             if response.HasField("exit_code"):
                 code = response.exit_code
 
-        async def send_keys() -> None:  # A thread would take the first keys of the next connection.
+        async def send_keys() -> None:  # A thread could not be cancelled, and would steal the next connection's keys.
             nonlocal code
             with suppress(OSError):
                 while True:
