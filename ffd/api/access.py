@@ -313,7 +313,10 @@ class Access(RequestContext, frozen=True):
         return answer
 
     async def cancel(self, ref: str, project: str, key: str, now: bool, if_round: int, if_waiting: bool) -> Done:
-        """Cancel a workflow. `if_waiting` stays out of the digest, so that older idempotency keys still match."""
+        """Cancel a workflow. With `if_waiting`, refuse unless it still waits for its first attempt.
+
+        That argument stays out of the command's digest, so that older idempotency keys still match.
+        """
         return await self.control(
             Cancel, ref, project, key, if_round=if_round, undigested="if_waiting", now=now, if_waiting=if_waiting
         )

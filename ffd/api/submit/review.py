@@ -84,13 +84,13 @@ class Review(msgspec.Struct):
     project: str
     params: dict[str, Any]  # all values, including defaults
     run: WorkflowPage | None = None  # the workflow that the request updates
-    inherits_terminal: bool = False  # as in `Workflow`
+    inherits_terminal: bool = False  # the tasks get the variables of the submitter's terminal
 
     warnings: tuple[str, ...] = ()
     doubts: Doubts = ()
     awaited_ids: str = ""  # the runs in `after`, if the inputs have already resolved them
     digests: dict[str, str] = {}  # the hashes of the tasks' `cache.files`
-    missing_secrets: dict[str, str] = {}  # as in `Change`
+    missing_secrets: dict[str, str] = {}  # the warning about each secret that the runtime lacks, by name
     python_modules: tuple[str, ...] = ()  # modules that may exist only on the client, which checks them
     needed_files: list[NeededFile] = []  # what the client checks in the snapshot that it is about to make
 
@@ -290,6 +290,7 @@ class Review(msgspec.Struct):
                 self.warnings += (refusal.message,)  # The run itself may have deleted the file, and must continue.
 
     async def _note_unkeyed_files(self) -> None:
+        """Find the source files that cached tasks use but that their cache keys miss, and record their versions."""
         if not self.capabilities.has_files:
             self.warnings += unkeyed.unrecorded_warnings(self.spec)
         tasks = unkeyed.searched_tasks(self.spec)

@@ -38,7 +38,7 @@ from ffd.plugins.support.pretend import parse_pretend
 from ffd.plugins.support.simulated_task import Behaviour
 from ffd.protocol.address import state_address
 
-# These durations are in workload time. Divide them by the demo's speed to get real time.
+# These durations are in simulated time. Divide them by the demo's speed to get real time.
 START_MS = 30_000  # Task startup delay, which represents the image pull and the rendezvous.
 RETENTION_MS = 5 * 3_600_000  # Retention period for finished workflows.
 LOST_EVERY_MS, LOST_MS = 2 * 3_600_000, 1_200_000  # Time between node outages, and the length of each outage.

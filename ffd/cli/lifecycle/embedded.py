@@ -90,7 +90,7 @@ def own_settings(
 async def serve_saved_state(config: Config, *, is_for_viewer: bool = False) -> AsyncIterator[Config]:
     """Run a read-only API server on a private socket, and yield a copy of `config` that points at it.
 
-    A viewer starts no daemon for an action, so its server says in its status that none is possible.
+    `is_for_viewer` is for a dashboard, which starts no daemon. The server's status then says that it is read-only.
     """
     from ffd.cli.saved_files import SavedFiles
     from ffd.core.pages import SAVED_STATE
@@ -116,7 +116,10 @@ async def report_unfinished(client: Client, config: Config) -> None:
 
 
 def print_awaited_retries(retries: dict[str, str]) -> None:
-    """Name the unsuccessful run that each of these workflows waits for. Starting a daemon would not continue them."""
+    """Name the runs that cannot start until another run is retried. Starting a daemon would not continue them.
+
+    `retries` maps the handle of each such run to the failed or cancelled run in its `after`.
+    """
     for awaited in list(dict.fromkeys(retries.values()))[:OTHERS_SHOWN]:
         waiting = [handle for handle in retries if retries[handle] == awaited]
         listed = formatting.truncated_list(waiting, OTHERS_SHOWN)

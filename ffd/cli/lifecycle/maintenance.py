@@ -92,6 +92,7 @@ def report_waiting_cleanup(running: bootstrap.Running) -> None:
     if term is None:
         return
     for live in term.state.workflows.values():
+        # A `verdict` is the final state that the workflow will get once its remaining tasks have ended.
         if live.row.verdict and any(task.left and task.vertex.is_final for task in live.tasks.values()):
             terminal.say(f"warning: the `finally` tasks of {live.handle} wait for the next daemon")
 
@@ -107,6 +108,7 @@ async def _wait_while(running: bootstrap.Running, condition: Callable[[LoadedTer
 
 
 def _has_unreported_exit(term: LoadedTerm) -> bool:
+    """Return whether the state has a running attempt that the runtime did not find alive at the daemon's start."""
     return bool(_attempts_in(term, "running", "stopping") - require_running(term).adopted_attempts())
 
 

@@ -148,6 +148,7 @@ class Run:
             config = self.session.config
             socket_path = config.address.text.removeprefix("unix:")
             stopped_path = f"{config.state.text}/{spawn.STOPPED_FILE}"
+            # These times show later whether another daemon has bound the socket, or someone has stopped the daemon.
             bound_ns = _modified_ns(socket_path)
             stopped_ns = _modified_ns(stopped_path)
             try:

@@ -80,6 +80,7 @@ async def run(options: spawn.Temporary, owner: Owner) -> None:
 
 
 async def _check_restarts(deps: Dependencies) -> None:
+    """Raise `MayRestartJobs` if a one-line job without a checkpoint was running in the user's own directory."""
     if await deps.store.list_workflows(ListQuery(states=("running",), limit=1)):
         state, _ = await recovery.load(deps, None)
         if any(started_in_place(state)):

@@ -1,7 +1,8 @@
 """Build the lines that `ffd policy diff` and `apply` print: each difference between two policies, and its effects.
 
 An *effect* is a warning such as "can preempt running work". `plan` calls `tenant_changes` for each tenant, and
-`fact_changes` for each schedule. `old` and `new` have the settings of all tenants (see `limits`).
+`fact_changes` for each schedule, whose *facts* are its fields as text. `old` and `new` have the settings of all
+tenants (see `limits`).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ REMOVES_LIMIT = "removes a limit"
 PREEMPTS = "can preempt running work"
 PREEMPTS_BY_SHARE = f"{PREEMPTS} under fair_share_preemption"
 STOPS_NEW_WORK = "refuses new work"
-CONFIRMED = (REMOVES_ACCESS, DELETES_SCHEDULE, REMOVES_LIMIT)  # what a truncated file would cause, so it needs --yes
+CONFIRMED = (REMOVES_ACCESS, DELETES_SCHEDULE, REMOVES_LIMIT)  # These need --yes, as a truncated file can cause them.
 VALUE_CHARS = 80
 # The effect of each setting that refuses work if it is false, in the tenant and in those below it.
 _REFUSALS = {"enabled": STOPS_NEW_WORK, "implicit_subprojects": f"{STOPS_NEW_WORK} in unlisted sub-projects"}
@@ -69,7 +70,8 @@ def tenant_changes(tenant: str, old: Rows, new: Rows, usage: Mapping[tuple[str, 
 def _move(tenant: str, old: Rows, new: Rows) -> Change:
     """Describe a new parent. It removes a limit if the tenant leaves an ancestor that has one.
 
-    An ancestor of either tree counts, so that an interrupted `apply` never needs a confirmation that it did not have.
+    Ancestors in the old and the new tree both count, so that repeating an interrupted `apply` needs no new
+    confirmation.
     """
     ancestors = [old[tenant].parent or ""]
     for ancestor in ancestors:  # Breadth-first traversal: the loop appends to the list.

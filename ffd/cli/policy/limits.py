@@ -4,6 +4,7 @@ A *field* is one thing that a request can set: a setting such as `max_priority`,
 Tenants are named as in the API, with `/` for the root. `TenantRow.parent` is always set, and is "" for the root.
 
 A tenant *withholds* the quota that it or its descendants do not lend. Its *reserve* is what its children withhold.
+A quota's `bound` is the most that a tenant may use, including what it borrows, or None for no limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Order the edits to tenants so that, in between, no project may use more than both the old and the new policy allow.
+"""Order the edits to tenants so that no project's limit is ever looser than in both the old and the new policy.
 
 Each request changes one tenant, and the scheduler runs after each. For example, `a` and `b` lend nothing of their
 parent's 16 GPUs, and the new policy gives 4 of those of `a` to `b`:
@@ -45,7 +45,7 @@ from ffd.errors import Refusal
 # its limits. So it has this quota of `workflows` until the end. The redundant lending limit tells it from a user's.
 GATE = Quota(0, 0, 0)
 DECLARED = "declared"  # the field of an edit that only creates a tenant
-# These must not be stricter than both policies either, because a lowered priority or a timeout is not undone later.
+# In between, these must also never be stricter than in both policies: a lowered priority or a timeout is not undone.
 LIMITING_SETTINGS = ("enabled", "max_priority", "max_run_ms", "implicit_subprojects")
 
 
@@ -70,11 +70,13 @@ class Edit(NamedTuple):
 
 
 class Phase(IntEnum):
+    """The kinds of edits, in the order in which they are tried. Those that allow less come first."""
+
     TIGHTEN = 0
     CLOSE = 1  # forbid implicit sub-projects, once the listed ones exist
-    WITHHOLD_MORE = 2
-    MOVE = 3
-    SHRINK_AND_WITHHOLD_LESS = 4
+    WITHHOLD_MORE = 2  # raise a limit, but lend less
+    MOVE = 3  # change a parent
+    SHRINK_AND_WITHHOLD_LESS = 4  # lower a limit, but leave more for others to borrow
     LOOSEN = 5
     OPEN = 6  # enable a tenant, or allow implicit sub-projects
 
@@ -112,6 +114,8 @@ def _gated_tenants(old: Rows, new: Rows, declared: Collection[str], created: Col
 
 
 class _Sorter:
+    """Finds a safe order by making the edits one by one on a model, from the settings `start` to `goal`."""
+
     def __init__(self, start: Rows, goal: Rows, declared: set[str]) -> None:
         self._declared = declared
         self._now = Limits(start)
@@ -122,6 +126,7 @@ class _Sorter:
         self._goal_limits: dict[tuple[str, str], float] = {}
 
     def edits(self, created: set[str]) -> Iterator[Edit]:
+        """Yield the first safe edit until none is left. If none is safe, yield the tightening part of one."""
         pending = [
             Edit(tenant, field, value_of(row, field))
             for tenant, row in self._goal.rows.items()
@@ -193,7 +198,10 @@ class _Sorter:
         return is_safe
 
     def _is_between(self, project: str, field: str) -> bool:
-        """Return whether a limit on trial is no looser than both its present and final value."""
+        """Return whether a limit in `_trial` is at most its present or its final value, whichever is looser.
+
+        One of the `LIMITING_SETTINGS` must also be at least the stricter of the two.
+        """
         trial, goal = self._limit(self._trial, project, field), self._goal_limit(project, field)
         if trial > goal:
             return trial <= self._limit(self._now, project, field)

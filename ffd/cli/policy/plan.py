@@ -1,6 +1,7 @@
 """Compare a policy file with the daemon, and build the requests that make the daemon match it.
 
-The requests have this order, so that nobody has access before their limits, or after them:
+`live` is the daemon's present policy, and `listed` is a tenant's entry in the file. The requests have this order, so
+that nobody has access to a project while its limits are missing:
 
 1. Delete schedules, and revoke roles.
 2. Edit tenants, quotas and budgets, as `order` sorts them.

@@ -2,6 +2,9 @@
 
 The comparison must not depend on where the policy is checked out. So it uses the files' contents, and the paths of
 sub-workflows relative to the workflow file, instead of the schedule's digest.
+
+A schedule's *facts* are its fields as text, such as `{"cron": "@daily"}`. `plan` compares the `wanted_facts` of the
+file with the `stored_facts` of the daemon.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class Interrupts:
         self._deferral = ExitStack()
 
     def defer(self) -> None:
-        """Keep one ctrl+c for `listen`, because an exit would abandon the workflow that has just been submitted."""
+        """Postpone one ctrl+c until `listen` runs, because exiting now would abandon the newly submitted workflow."""
 
         def remember(number: int, frame: object) -> None:
             self.pressed = True

@@ -2,7 +2,11 @@
 
 It shows running, failed and waiting tasks, followed by totals. It redraws at most five times per second and renders
 only the rows that fit, so large workflows are as cheap to render as small ones. The task states come from
-`ffd.display.workflow_tracker`.
+`ffd.display.workflow_tracker`, whose tracker is called the `board` here. It has a row for each task, and a row's `word`
+is the state to show.
+
+The `Follower` calls `begin`, then `told` for each event, and finally `ended`. Meanwhile, `keep_fresh` redraws the
+display, and fetches what events lack: reasons for waiting, training steps and the trials of sweeps.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The options are read back from the stored file, replaced, and built into a new file like those of any job. The repeat
 keeps the original's code snapshot, unless an option changes what is copied or linked.
+
+A *key* is an `--env` variable with a credential, such as HF_TOKEN. It is sent beside the file, and not in it.
 """
 
 from __future__ import annotations
@@ -54,6 +56,7 @@ def change_job(
     job, keys = _merged_job(stored, command, given, code_dir, keys)
     job = job._replace(inputs=_with_current_runs(session, job, stored, given, page.project))
     destination = find_destination(session)
+    # The file does not record --no-code. A job had it if it needed a copy of the code, but has no snapshot.
     had_no_code = not page.code and bool(stored.sweep or "input" in stored.options() or not destination.shares_files)
     if had_no_code and not code_dir:
         job = job._replace(no_code=True)
@@ -97,7 +100,7 @@ def _merged_job(
         old["secret"].pop(name, None)
     kept_keys = [name for name in old_keys if old["secret"].pop(name, "")]
     passed = {name: old["env"].pop(name).partition("=")[2] for name in stored.literal_variables() if name in old["env"]}
-    activation = None
+    activation = None  # the stored variables that select the job's Python, such as PATH
     if not options.get("image"):
         names = [name for name in ACTIVATION if old["env"].get(name, "").startswith(f"{name}=/")]
         activation = {name: old["env"].pop(name).partition("=")[2] for name in names}

@@ -79,6 +79,7 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
         raise Refusal(f"{root} is not a project, so it was not copied", hint=hint)
     start = os.getcwd() if is_inside(os.getcwd(), root) else root
     data = _shared_paths(job, root, start) if shares_files else []
+    # Code inside a data directory is copied like other code. Only the entries around it are linked.
     data_code = {file for path in data if _may_split(job, path, start) for file in find_code(path)}
     shared, exclude, tree = _select_files(job, root, data, data_code)
     sent_code = {file for file in data_code if os.path.relpath(file, root) in tree.files}

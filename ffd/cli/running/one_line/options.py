@@ -243,7 +243,7 @@ def parse_job(
 ) -> Job | None:
     """Return the job that the command line describes, or None if its arguments are workflow files.
 
-    `keys` has the `--env` options that `take_keys` has removed from `options`.
+    `keys` has the `--env` options that `take_keys` has removed from `options`, mainly credentials such as HF_TOKEN.
     """
     context, flags = click.get_current_context(), given_options(options)
     if arguments != context.meta.get(AFTER_DASHES):

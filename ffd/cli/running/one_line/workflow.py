@@ -33,6 +33,7 @@ from ffd.display import terminal
 from ffd.sdk.snapshots.tree import commit_in_place
 
 TASK, ARTIFACT = ONE_LINE_TASK, ONE_LINE_ARTIFACT
+# The variables that select the user's activated Python environment.
 ACTIVATION = ("PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONPATH", "LD_LIBRARY_PATH")
 NAME_CHARS = 40
 SCRIPTS = (".py", ".sh")
@@ -52,7 +53,11 @@ class Destination(NamedTuple):
 
 
 class Workflow(NamedTuple):
-    """A job's workflow file. `is_private` says that the command does not run in the current directory."""
+    """A job's workflow file.
+
+    `is_private` says that the command runs in a copy of the current directory, and `is_stored` that this copy is
+    stored as an artifact.
+    """
 
     job: Job
     source: Source
