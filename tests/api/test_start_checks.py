@@ -122,6 +122,8 @@ def test_a_program_that_cannot_start_is_named_without_running_it(project, task, 
         "module load python; python bad.py",
         {"command": ["bash", "-lc", "absent"]},
         {"run": "absent", "env": {"PATH": "bin:$PATH"}},
+        {"run": "bash absent.sh", "env": {"PATH": "bin:$PATH"}},
+        {"run": "bash absent.sh", "python": {"requirements": ["absent"]}},
         {"run": "absent", "image": "own"},
         {"run": "absent", "python": {"requirements": ["absent"]}},
         {"run": "python bad.py", "python": {"requirements": ["absent"]}},
@@ -158,6 +160,13 @@ def test_another_user_learns_nothing_about_the_daemons_machine(project, script):
     found = checks(project, document(script), terminal=None)
     assert found.warnings() == []
     assert all(file.python_minor == 0 and not file.may_appear for file in found.snapshot_files())
+
+
+def test_a_script_is_found_on_the_path_of_a_terminal_with_bash_env(project, tmp_path):
+    (tmp_path / "site.sh").touch()
+    terminal = {"PATH": str(tmp_path), "BASH_ENV": "modules.sh"}
+    assert checks(project, document("bash site.sh"), terminal=terminal).warnings() == []
+    assert len(checks(project, document("bash stie.sh"), terminal=terminal).warnings()) == 1
 
 
 def test_commands_are_not_looked_up_for_another_machine(project):

@@ -115,11 +115,19 @@ class StartChecks:
         """Add what the task's environment says about a script."""
         if file.role == "python":
             return file._replace(python_minor=self._python_minor(start))
-        if file.role == "shell" and "/" not in file.path:  # Bash also looks for such a script on the PATH.
-            search_path = self._search_path(start.task)
-            if self._has_image(start.task) or shutil.which(file.path, os.F_OK, search_path):
-                return file._replace(may_appear=True)
+        if file.role == "shell" and "/" not in file.path and self._may_be_on_path(file.path, start.task):
+            return file._replace(may_appear=True)
         return file
+
+    def _may_be_on_path(self, script: str, task: Task) -> bool:
+        """Return whether Bash may find a script on the PATH, where it looks after the working directory."""
+        search_path = self._search_path(task)
+        if not search_path:
+            sets_path = {"PATH", "BASH_ENV"} & {*declared_variables(task.env), *task.secrets}
+            if sets_path or self._has_image(task) or python_lock(task.env) is not None:
+                return True
+            search_path = self._inherited_path()
+        return shutil.which(script, os.F_OK, search_path) is not None
 
     def _files_on_machine(self, start: _Start) -> Iterator[NeededFile]:
         task = start.task
@@ -163,11 +171,17 @@ class StartChecks:
     def _has_image(self, task: Task) -> bool:
         return self._capabilities.runs_images and bool(task.image or task.template)
 
-    def _search_path(self, task: Task) -> str:
-        """Return every directory in which the task may find a command, or "" if they are unknown.
+    def _inherited_path(self) -> str:
+        """Return the PATH of the terminal and of the daemon, or "" if the submitter may not learn it.
 
-        A task gets the PATH of the terminal or of the daemon, depending on the kind of daemon, so both count.
+        A task gets one of the two, depending on the kind of daemon.
         """
+        if self._terminal is None:
+            return ""
+        return ":".join(each["PATH"] for each in (self._terminal, os.environ) if "PATH" in each) or os.defpath
+
+    def _search_path(self, task: Task) -> str:
+        """Return every directory in which the task may find a command, or "" if they are unknown."""
         if (
             self._terminal is None
             or self._has_image(task)
@@ -178,11 +192,10 @@ class StartChecks:
         declared = declared_variables(task.env)
         if any("BASH_ENV" in each for each in (declared, self._terminal, os.environ)):
             return ""
-        inherited = ":".join(each["PATH"] for each in (self._terminal, os.environ) if "PATH" in each)
         written = declared.get("PATH", "$PATH")
         if not isinstance(written, str):
             return ""
-        search_path = written.replace("${PATH}", "$PATH").replace("$PATH", inherited or os.defpath)
+        search_path = written.replace("${PATH}", "$PATH").replace("$PATH", self._inherited_path())
         is_fixed = all(entry.startswith("/") and "$" not in entry for entry in search_path.split(":"))
         return search_path if is_fixed and "\0" not in search_path else ""
 
