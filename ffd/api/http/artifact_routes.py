@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from functools import partial
 from pathlib import PurePosixPath
+from typing import Any
 
 import anyio
 import anyio.to_thread
@@ -29,7 +30,6 @@ from ffd.errors import Refusal
 from ffd.plugins.support.runtime_history import period_of, read_periods
 from ffd.views.readable import readable
 
-COPY_NUMBER = re.compile(r"_[0-9]+__")  # For a computed list, `trial_3__fit` is declared as `trial_n__fit`.
 VARIABLE_PART = re.compile(r"[$}*?\[]")  # of a declared path: an expression, a variable or a pattern
 
 
@@ -85,13 +85,25 @@ async def find_file_name(call: Call) -> ArtifactFileName:
     """
     name = call.query.name
     spec = await call.access.spec(call.path["id"], call.query.project)
-    tasks = {task["name"]: task for task in (*spec["tasks"], *spec.get("finally_tasks", ()))}
-    template = COPY_NUMBER.sub("_n__", call.path["task"])
-    declared = readable(tasks.get(call.path["task"]) or tasks.get(template, {})).get("artifacts", {})
+    declared = readable(declared_task(spec, call.path["task"])).get("artifacts", {})
     path = PurePosixPath(declared.get(name, {}).get("path", name))
     if not VARIABLE_PART.search(path.name):
         return ArtifactFileName(path.name or name)
     return ArtifactFileName(name if VARIABLE_PART.search(path.suffix) else name + path.suffix)
+
+
+def declared_task(spec: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return the definition of a run's task, or {} if there is none.
+
+    A copy for a computed list is defined by its template: `fold_1__trial_3__fit` by `fold_1__trial_n__fit`.
+    """
+    tasks: dict[str, dict[str, Any]] = {task["name"]: task for task in (*spec["tasks"], *spec.get("finally_tasks", ()))}
+    if name in tasks:
+        return tasks[name]
+    for template, task in tasks.items():
+        if "_n__" in template and re.fullmatch(template.replace("_n__", "_(?:n|[0-9]+)__"), name):
+            return task
+    return {}
 
 
 async def list_stored_files(call: Call) -> ArtifactListing:
