@@ -80,6 +80,20 @@ def optional(resume: ffd.File = ffd.File("none")):
     load.options(when=resume != "none").step(resume)
 
 @ffd.workflow
+def partly_optional(data: ffd.File, resume: ffd.File = ffd.File("none")):
+    load.step(data)
+    first = load.options(name="first", when=resume != "none").step(resume)
+    load.options(name="after", needs=[first]).step(resume)
+    names.step(resume, [first])
+    optional.step(resume)
+    inner.options(when=resume != "none").step(resume)
+
+@ffd.workflow
+def optional_beside_typo():
+    optional.step()
+    inner.step(Path("typo"))
+
+@ffd.workflow
 def as_text(data: ffd.File):
     ffd.step("count", run=f"wc {data}")
 """
@@ -130,6 +144,13 @@ def test_only_values_that_become_inputs_are_uploaded(flow):
 def test_a_missing_file_is_refused(flow):
     with pytest.raises(Refusal, match="parameter `data` names the input 'typo', which does not exist"):
         paths(flow["main"], data="typo")
+
+
+def test_a_file_may_be_missing_only_if_when_can_skip_all_of_its_tasks(flow):
+    assert paths(flow["partly_optional"], data="data") == ["data"]
+    for name, params in [("partly_optional", {"data": "typo"}), ("optional_beside_typo", {})]:
+        with pytest.raises(Refusal, match="names the input 'typo', which does not exist"):
+            paths(flow[name], **params)
 
 
 @pytest.mark.full

@@ -10,6 +10,7 @@ The document stays the same when a file changes, and is valid without a daemon. 
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -20,6 +21,8 @@ _SECTIONS = ("tasks", "finally", "on_exit")
 _URI = re.compile(r"[a-z][a-z0-9+.-]*://|run:[^/]+/|" + LOCAL_SCHEME)
 _EXPRESSION = re.compile(r"\$\{\{ ([^+?]*) \}\}")  # It may select values, but neither joins nor tests them.
 _PARAM = re.compile(r"(?<![\w\])]\[)(?<![\w.])params\.(\w+)(?![\w.])")  # a whole parameter that is not an index
+_TASK = re.compile(r"\btasks\.(\w+)")
+_NAME = re.compile(r"\w+")
 
 
 class _Slot(NamedTuple):
@@ -56,15 +59,43 @@ def file_params(document: Mapping[str, Any]) -> list[str]:
     return _trace(document)[1]
 
 
-def _trace(document: Mapping[str, Any]) -> tuple[list[_Slot], list[str]]:
+def unconditional_inputs(document: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+    """Return the marked paths and the file parameters that are inputs of tasks that no `when` can skip."""
+    constants, params = _trace(document, only_unconditional=True)
+    for name in params:
+        constants += _elements(_Slot(document["params"][name], "default"))
+    values = [container[key] for container, key in constants]
+    return [value[len(LOCAL_SCHEME) :] for value in values if value.startswith(LOCAL_SCHEME)], params
+
+
+def _conditional_tasks(tasks: Mapping[str, Any]) -> set[str]:
+    """Return the names of the tasks that have `when`, or depend on a task or sub-workflow with one."""
+    dependents: dict[str, list[str]] = {}
+    pending = []
+    for name, task in tasks.items():
+        text = json.dumps(task)
+        if '"when": ' in text:
+            pending.append(name)
+        for need in (*_NAME.findall(json.dumps(task.get("needs", []))), *_TASK.findall(text)):
+            dependents.setdefault(need, []).append(name)
+    found = {name for name in pending if "when" in tasks[name]}
+    while pending:
+        names = dependents.pop(pending.pop(), [])
+        found.update(names)
+        pending += names
+    return found
+
+
+def _trace(document: Mapping[str, Any], only_unconditional: bool = False) -> tuple[list[_Slot], list[str]]:
     """Follow all inputs to their origins. Return the places of the constants, and the names of the parameters."""
     constants: list[_Slot] = []
     names: set[str] = set()
-    for task in (task for section in _SECTIONS for task in _as_dict(document.get(section)).values()):
-        task = _as_dict(task)
+    tasks = {name: _as_dict(task) for section in _SECTIONS for name, task in _as_dict(document.get(section)).items()}
+    left_out = _conditional_tasks(tasks) if only_unconditional else set()
+    for task in (task for name, task in tasks.items() if name not in left_out):
         pending = list(_input_slots(task))
         if subworkflow := _as_dict(task.get("use")):
-            inner_constants, inner_params = _trace(subworkflow)
+            inner_constants, inner_params = _trace(subworkflow, only_unconditional)
             constants += inner_constants
             for name in inner_params:
                 if name in _as_dict(task.get("with")):

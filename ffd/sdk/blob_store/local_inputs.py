@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ffd.errors import Refusal
-from ffd.sdk._authoring.local_paths import LOCAL_SCHEME, file_params, is_local_path
+from ffd.sdk._authoring.local_paths import LOCAL_SCHEME, file_params, is_local_path, unconditional_inputs
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.transfer import Stored, file_errors, scan_tree, upload_entries, uri_of
 from ffd.sdk.results.artifact_download import ProgressBar
@@ -64,7 +64,7 @@ class LocalInputs:
 
         places = dict.fromkeys(_marked_paths(document), "the workflow")  # path -> what names it
         for name, value in self._given.items():
-            for path in filter(is_local_path, value if isinstance(value, list) else [value]):
+            for path in _local_paths(value):
                 places[path] = f"parameter `{name}`"
         if len(places) > MAX_LOCAL_INPUTS:
             message = f"the workflow names more than {MAX_LOCAL_INPUTS:,} local files"
@@ -74,8 +74,14 @@ class LocalInputs:
         missing = places.keys() - self.paths
         if is_update:
             missing -= set(_marked_paths(declared))
-        # A value such as "none" is harmless if `when` skips its task. Otherwise, that task fails before it starts.
-        if missing and '"when": ' not in request.source:
+        if (
+            missing
+        ):  # A value such as "none" is harmless if `when` skips its task. If not, that task fails at its start.
+            needed, needed_params = unconditional_inputs(document)
+            for name in self._given.keys() & needed_params:
+                needed += _local_paths(self._given[name])
+            missing &= set(needed)
+        if missing:
             path = min(missing)
             hint = f"name a file or directory, relative to {os.getcwd()}, or a run:, ffd://, s3://, gs:// or az:// URI"
             raise Refusal(f"{places[path]} names the input {path[:200]!r}, which does not exist", hint=hint)
@@ -170,6 +176,12 @@ def _given_values(request: Request, types: Mapping[str, str]) -> dict[str, Any]:
         except (ValueError, RecursionError):
             values[name] = None  # The daemon reports the invalid value.
     return values
+
+
+def _local_paths(value: Any) -> list[str]:
+    """Return the local paths in the value of a file parameter."""
+    values = value if isinstance(value, list) else [value]
+    return [each for each in values if is_local_path(each)]
 
 
 def _marked_paths(data: Any) -> Iterator[str]:
