@@ -158,6 +158,7 @@ class _Compiler:
         self.is_main_file = not self.place.trail  # `trail` lists the files that include this one
         self.budget = budget or Budget(limits)  # limits the total size of all files
         self.by_params = False  # whether the result can depend on `given`
+        self.late_checks: tuple[tuple[Param, str], ...] = ()  # see `Compiled`
         self.is_complete = True  # false if fields were left out because a parameter has no value yet
         self.main_code: MainCode | None = None  # the main file's `code` field
         self.key_order: KeyOrder | None = None  # set, and shared with sub-workflows, if the main file is from Python
@@ -177,7 +178,7 @@ class _Compiler:
             pass  # `faults` is full, and its errors are returned below.
         if len(faults):
             spec = None
-        return Compiled(spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
+        return Compiled(spec, faults.sorted(), faults.sorted_warnings(), self.by_params, self.late_checks)
 
     def compile(self, default_name: str) -> Spec | None:
         """Check the file's size, evaluate its submit-time expressions, apply `defaults`, and decode and build it.
@@ -273,6 +274,7 @@ class _Compiler:
             errors_before = len(self.faults)
             tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, expressions)
             self.by_params |= subworkflow_reader.by_params  # They may depend on the submitted parameters too.
+            self.late_checks = tuple(subworkflow_reader.late_checks)
             if len(self.faults) > errors_before:
                 return None
 

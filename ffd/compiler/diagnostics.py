@@ -17,7 +17,7 @@ import msgspec
 
 from ffd.compiler.mistakes.typography import is_in_curly_quotes
 from ffd.core.expr import render_string
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Param, Spec, Task
 from ffd.core.text import clean
 
 Path = tuple[str | int, ...]
@@ -115,12 +115,15 @@ class Compiled(msgspec.Struct, frozen=True):
         faults: The errors, sorted by position.
         warnings: The warnings, sorted by position. They include the certain mistakes until `refuse_mistakes`.
         by_params: Whether different parameter values could produce a different `Spec`.
+        late_checks: For a sub-workflow, the constraints that depend on the arguments it gets at run time. Each is a
+            parameter of a nested sub-workflow, and the expression for its value.
     """
 
     spec: Spec | None
     faults: tuple[Fault, ...] = ()
     warnings: tuple[Fault, ...] = ()
     by_params: bool = False
+    late_checks: tuple[tuple[Param, str], ...] = ()
 
 
 def task_mistake(task: Task, message: str, hint: str = "") -> Fault:

@@ -81,9 +81,43 @@ def test_a_bad_list_fails_the_join_and_creates_nothing(items: Any, fields: dict[
     assert not cluster.of(CopiesAdded)
 
 
+def nested(argument: str, depth: int) -> dict[str, Any]:
+    """Make a sub-workflow that passes `argument` through `depth` further ones, of which the last requires `k` >= 1."""
+    params = {"k": {"type": "float", "required": True}, "shift": 1.0}
+    fit = {"command": ["fit", "${{ params.k }}"]}
+    child: dict[str, Any] = {"params": {"k": {"type": "float", "required": True, "min": 1}}, "tasks": {"fit": fit}}
+    for value in [*["${{ params.k }}"] * (depth - 1), argument]:
+        child = {"params": params, "tasks": {"inner": {"use": child, "with": {"k": value}}}}
+    return child
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.parametrize(
+    ("argument", "items", "state"),
+    [
+        ("${{ params.k }}", [1, 2], "succeeded"),
+        ("${{ params.k }}", [1, 0], "failed"),
+        ("${{ params.k / 2.0 - params.shift }}", [4, 5], "succeeded"),
+        ("${{ params.k / 2.0 - params.shift }}", [4, 3], "failed"),
+    ],
+)
+def test_a_list_is_checked_against_the_constraints_of_nested_sub_workflows(
+    depth: int, argument: str, items: list[int], state: str
+) -> None:
+    cluster = run(sweep(use=nested(argument, depth)), {"plan": plans(items)})
+    assert cluster.states()[""] == state
+    if state == "failed":
+        assert "item 1 of the list gives no valid `inner__" in cluster.of(TaskEnded)[-1].cause.message
+        assert not cluster.of(CopiesAdded)
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
+        (
+            {"use": nested("${{ params.k }}", 2), "with": {"k": "${{ tasks.plan.outputs.ks[item] }}"}},
+            "cannot check the constraints on `inner__inner__k`",
+        ),
         ({"fit": {"image": "${{ params.k }}"}}, "has no value until run time"),
         ({"more": {"trial_7__fit": {"run": "x"}}}, "reserved for the copies of `trial`"),
         ({"more": {"trial_n__fit": {"run": "x"}}}, "same name"),

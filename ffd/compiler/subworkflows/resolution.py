@@ -36,6 +36,7 @@ from ffd.compiler.subworkflows.library import (
 from ffd.compiler.subworkflows.templates import (
     TEMPLATE_INDEX,
     as_template,
+    in_parent_scope,
     is_computed,
     is_late,
     item_arguments,
@@ -85,6 +86,7 @@ class SubworkflowReader:
 
     Attributes:
         by_params: Whether different parameter values could produce different tasks.
+        late_checks: The constraints that the including file must check (see `Compiled`).
     """
 
     def __init__(
@@ -103,6 +105,7 @@ class SubworkflowReader:
         self.faults = faults
         self.limits = limits
         self.by_params = False
+        self.late_checks: list[tuple[Param, str]] = []
         self._place = place
         self._locate = locate
         self._given = given
@@ -121,6 +124,7 @@ class SubworkflowReader:
             return None
         children: list[Child] = []
         compiled = None
+        item_checks: list[tuple[Param, str]] = []
         for index, binding in enumerate(bindings or [{}]):  # Validate the sub-workflow even for an empty fan-out.
             prefix = self._prefix(task, index)
             known, deferred = self._split_arguments(task, binding, path)
@@ -139,9 +143,8 @@ class SubworkflowReader:
             if not index:
                 self._check_names(task, spec, path)
                 self._warn_of_ignored_fields(spec, (*path, "use"))
-            per_item = item_arguments(task, self._given)  # These are validated when the list is known.
-            unchecked = {name: source for name, source in deferred.items() if name not in per_item}
-            children.append(Child(prefix, spec, self._validate_params(spec, known, unchecked, path), deferred))
+            children.append(Child(prefix, spec, self._validate_params(spec, known, deferred, path), deferred))
+            item_checks = self._defer_constraints(task, children[-1], compiled.late_checks, path)
             if len(self.faults) > errors_before:
                 return None
         source = repr(raw.use) if document.within else document.place.file
@@ -152,7 +155,7 @@ class SubworkflowReader:
         names = tuple([name for name in children[0].spec.results if "." not in name])
         subworkflow = Subworkflow(copies, outputs, task.is_fanout, bindings, source, shares, results, names)
         if is_computed(task, self._given):
-            template = as_template(children[0], task, self._given)
+            template = as_template(children[0], task, self._given, item_checks)
             return with_searched_results(subworkflow._replace(children=(template,)))
         return subworkflow
 
@@ -408,20 +411,12 @@ class SubworkflowReader:
     ) -> dict[str, Any]:
         """Validate a sub-workflow's arguments, and return the parameter values that are known at submit time.
 
-        `known` holds the arguments that already have a value, and `deferred` holds those that get one at run time. A
-        deferred parameter must not have constraints such as `enum` or `min`, because they cannot be checked.
+        `known` holds the arguments that already have a value, and `deferred` holds those that get one at run time.
         """
         values = {}
         for param in spec.params:
             param_path = (*path, "with", param.name)
             if param.name in deferred:
-                if param.enum or param.pattern or param.min is not None or param.max is not None:
-                    message = (
-                        f"cannot check the constraints on `{param.name}`, because its value is not known until run time"
-                    )
-                    self.faults.add(
-                        param_path, message, hint="remove `enum`, `min`, `max` and `pattern` from the parameter"
-                    )
                 continue
             try:
                 values[param.name] = value_of(param, known, False, self.limits)
@@ -429,6 +424,41 @@ class SubworkflowReader:
                 if param.name in known:
                     self.faults.add(param_path, error.message, hint=error.hint)
         return values
+
+    def _defer_constraints(
+        self, task: Task, child: Child, nested: Iterable[tuple[Param, str]], path: Path
+    ) -> list[tuple[Param, str]]:
+        """Decide when to check constraints such as `min` on run-time arguments, and report those that cannot be.
+
+        A value that depends on the item of a computed list is checked with the list: return those checks. One that
+        depends on this file's parameters is left to the including file. `nested` holds the child's own `late_checks`.
+        """
+        per_item = item_arguments(task, self._given)  # A template validates these by itself.
+        checks = [
+            (param, child.later[param.name])
+            for param in child.spec.params
+            if param.name in child.later and param.name not in per_item and _has_constraints(param)
+        ]
+        checks += [(param, in_parent_scope(source, child)) for param, source in nested]
+
+        item_checks = []
+        for param, source in checks:
+            variables = references(source)
+            if not is_late(variables, self._given):
+                item_checks.append((param, source))
+            elif all(name.startswith("params.") for name in variables):
+                self.late_checks.append((replace(param, name=child.prefix + param.name), source))
+            else:
+                self.faults.add(
+                    (*path, "with", param.name) if param.name in task.with_ else (*path, "use"),
+                    f"cannot check the constraints on `{param.name}`, because its value is not known until run time",
+                    hint="remove `enum`, `min`, `max` and `pattern` from the parameter",
+                )
+        return item_checks
+
+
+def _has_constraints(param: Param) -> bool:
+    return bool(param.enum or param.pattern) or param.min is not None or param.max is not None
 
 
 def _param_hint(name: str, declared: Iterable[str]) -> str:

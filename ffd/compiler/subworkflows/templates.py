@@ -67,11 +67,27 @@ def item_arguments(task: Task, given: Given) -> dict[str, Any]:
     return arguments
 
 
-def as_template(child: Child, task: Task, given: Given) -> Child:
+def in_parent_scope(source: str, child: Child) -> str:
+    """Rewrite an expression over a sub-workflow's parameters, so that the including workflow can evaluate it."""
+    types = {param.name: param.type for param in child.spec.params}
+
+    def argument(variable: str) -> str:
+        name = variable.removeprefix("params.")
+        if name not in child.later:
+            return f"params.{child.prefix}{name}"
+        if types[name] == "float":
+            return f"double({child.later[name]})"
+        return f"({child.later[name]})"
+
+    return renamed(source, argument)
+
+
+def as_template(child: Child, task: Task, given: Given, checks: Iterable[tuple[Param, str]]) -> Child:
     """Turn `child`, the compiled sub-workflow that `task` uses, into a template.
 
     Values that depend on the `foreach` item become parameters, which each copy sets. `given` holds the parameters of
-    the workflow that contains `task`.
+    the workflow that contains `task`. `checks` has the parameters of nested sub-workflows that each copy must validate,
+    with the expressions for their values.
     """
     assert isinstance(task.foreach, Template)
     declared = {param.name: param for param in child.spec.params}
@@ -91,6 +107,9 @@ def as_template(child: Child, task: Task, given: Given) -> Child:
             later[name] = f"params.{child.prefix}{name}"
         else:
             later[name] = renamed(source, as_param)
+    for param, source in checks:
+        declared[param.name] = param
+        arguments[param.name] = {"$cel": ["", source, ""]}
     variables = (*references(task.when), *variables_in(task.with_))
     needed = {*task.written_needs, *(name.split(".")[1] for name in variables if name.startswith("tasks."))}
     return child._replace(
