@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.model import AttemptId
-from ffd.core.reports import CheckpointFound
+from ffd.core.reports import CheckpointFound, StepSeen
 from ffd.core.spec import Retry, Spec
 from ffd.core.workflow.run_defaults import with_defaults_of
 from ffd.daemon.backend.reused_keys import _typed_parts
@@ -125,6 +125,37 @@ def test_a_file_that_is_saved_at_a_stop_counts_only_at_the_time_limit(timeout: s
     cluster.send(CheckpointFound(stopping.attempt, 0))
     cluster.run(DAY_MS)
     assert result(cluster) == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "first_steps", "expected"),
+    [
+        ("", [10, 10, 10, 10], ("failed", 3)),
+        ("", [10, 20, 20, 20, 20], ("failed", 4)),
+        ("", [10, 20, 30, 40], ("succeeded", 5)),
+        ("", [10, 10, 20, 20, 30], ("succeeded", 6)),
+        ("", [-1, -1, -1, -1], ("succeeded", 5)),
+        ("retry: {window: 6h}", [10, 10, 10, 10], ("succeeded", 5)),
+    ],
+)
+def test_restarts_after_a_timeout_end_if_the_program_never_resumes(
+    fields: str, first_steps: list[int], expected: tuple[str, int]
+) -> None:
+    slow = Behaviour(run_ms=DAY_MS)
+    cluster = Cluster(nodes(), lambda attempt, rank: slow if attempt.attempt <= len(first_steps) else Behaviour())
+    cluster.send(submit(training(f"timeout: 2h, {fields}", "{path: out, resume_after_timeout: true}")))
+    for step in first_steps:
+        cluster.run(30 * MINUTE_MS)
+        attempt = cluster.of(ev.AttemptRunning)[-1].attempt
+        cluster.send(StepSeen(attempt, step))
+        cluster.run(30 * MINUTE_MS)
+        cluster.send(CheckpointFound(attempt, 0))
+        cluster.restart()
+        cluster.run(61 * MINUTE_MS)
+    cluster.run(DAY_MS)
+    assert result(cluster) == expected
+    if expected[0] == "failed":
+        assert "three attempts began at the same step" in cluster.of(ev.WorkflowEnded)[0].cause.message
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,10 @@ def _updated_first_step(recorded: FirstStep | None, report: reports.StepSeen, ru
         return FirstStep(attempt_number, report.step, after_ms=running_for_ms)
     if recorded.attempt == attempt_number:  # The attempt corrects its own report, such as `STEP_UNKNOWN`.
         return replace(recorded, step=report.step)
-    previous = replace(recorded, previous=None)  # Keep just one earlier attempt, to check for repeated steps.
+    repeated = None  # Keep one earlier attempt to check for repeated steps, and a second if the two began alike.
+    if recorded.repeats_saved_steps and recorded.previous is not None:
+        repeated = replace(recorded.previous, previous=None)
+    previous = replace(recorded, previous=repeated)
     return FirstStep(attempt_number, report.step, after_ms=running_for_ms, previous=previous)
 
 
@@ -125,10 +128,9 @@ def _check_repeated_steps(context: StepContext, attempt: AttemptId, item: Item, 
     previous = first.previous
     if first.step == STEP_UNKNOWN:
         return
-    is_comparable = first.step > 0
     if previous is None or previous.step != first.step:
         _clear_warning(context, attempt, item, "repeated_steps")
-    elif previous.is_saved and is_comparable:
+    elif first.repeats_saved_steps:
         _add_warning(context, attempt, item, repeat_warning(first.step, previous.attempt, attempt.attempt))
 
 

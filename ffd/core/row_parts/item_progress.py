@@ -56,6 +56,12 @@ class FirstStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_saved: bool = False  # the attempt has saved a checkpoint since
     previous: FirstStep | None = None  # that of the last earlier attempt with steps
 
+    @property
+    def repeats_saved_steps(self) -> bool:
+        """Whether the attempt began at the same step as the previous one, although that had saved a checkpoint."""
+        previous = self.previous
+        return self.step > 0 and previous is not None and previous.is_saved and previous.step == self.step
+
 
 class AvoidedNodes(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The nodes that an item avoids, and the evidence since its last progress (see `workflow.avoided_nodes`)."""

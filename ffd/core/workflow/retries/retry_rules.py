@@ -15,7 +15,8 @@ example. A *worker* is an item that takes values from a work queue.
 
 A task with `checkpoint` but no `retry` has an *implied retry*. It is a window of six hours, with three differences:
 
-* It does not cover a limit on the run time, unless the task has `checkpoint.resume_after_timeout`.
+* It does not cover a limit on the run time, unless the task has `checkpoint.resume_after_timeout`. Even then, it
+  ends once three attempts in a row have begun at the same step, because the program would never finish.
 * It ends after a day in which no attempt lasted an hour. A bug that strikes after each save would otherwise loop.
 * It needs no Python. If ffd cannot watch the checkpoint directory, a program that ran for a minute gets ten retries.
   Such a task is *unwatched*.
@@ -102,6 +103,16 @@ def _is_final_timeout(task: Task, cause: Cause) -> bool:
     return task.checkpoint is None or not task.checkpoint.resume_after_timeout
 
 
+def _never_resumes(task: Task, item: Item, cause: Cause) -> bool:
+    """Return whether an implied retry ends at a time limit, because two attempts in a row ignored a checkpoint."""
+    first = item.first_step
+    if not task.retry.is_implied or cause.reason not in RUN_TIME_LIMITS:
+        return False
+    if first is None or first.attempt != item.number or first.previous is None:
+        return False
+    return first.repeats_saved_steps and first.previous.repeats_saved_steps
+
+
 def will_retry(
     task: Task, item: Item, attempt: Attempt, cause: Cause, limits: Limits, *, has_progressed: bool, left_ms: int | None
 ) -> bool:
@@ -116,7 +127,7 @@ def will_retry(
 
     A window that only the values of a work queue have opened adds retries, and never removes any.
     """
-    if not is_retryable(task, cause):
+    if not is_retryable(task, cause) or _never_resumes(task, item, cause):
         return False
     # `saves` is None until ffd has seen a checkpoint of the item, so only a work queue can have opened the window.
     if attempt.saves is None and (left_ms == 0 or _has_only_failed_again(attempt, cause)):
@@ -159,6 +170,9 @@ def with_window_note(
     """Add to an item's last failure why `retry.window` did not retry it."""
     if not task.retry.window_ms or cause.kind in FINAL_CAUSES or _is_final_timeout(task, cause):
         return cause
+    if _never_resumes(task, item, cause):
+        note = "three attempts began at the same step; make the program load its checkpoint, or set `retry.window`"
+        return replace(cause, message=f"{cause.message}; {note}")
     if progress is not None and has_only_short_attempts(progress, now_ms):
         note = "no attempt has lasted an hour for a day; to keep retrying, set `retry.window`"
         return replace(cause, message=f"{cause.message}; {note}")
