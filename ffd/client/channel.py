@@ -58,6 +58,11 @@ class _PlainEncoder(Encoder):
 
 
 class _Protocol(CoalescingProtocol):
+    """One HTTP/2 connection, with the module's rules patched into grpclib's objects.
+
+    A *draining* connection finishes its calls, but gets no new ones.
+    """
+
     is_draining = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -128,7 +128,7 @@ class Connection:
         """
         budget, is_unanswered, cause = self.retry_budget(), False, ""
         while True:
-            is_late = budget.left_s() < self._timeout_s / 2
+            is_late = budget.left_s() < self._timeout_s / 2  # This try gets less than half of the usual timeout.
             try:
                 async with self._call_slots:
                     token = await self.tokens.token_async()
@@ -228,6 +228,7 @@ class Connection:
                         with expecting_heartbeats(stream, outlasts_gaps=not is_resumable):
                             local_error = await self._converse(stream, rest, receive, waits_for_response, is_interrupt)
                 except (GRPCError, StreamRefused) as error:
+                    # Only the daemon's own errors have details. After any other, it may have begun the call.
                     is_refused = isinstance(error, StreamRefused) or error.details is not None
                     may_have_begun = is_accepted or not is_refused
                     raise
@@ -365,6 +366,10 @@ class Connection:
 
     @contextmanager
     def _translate_errors(self, token: str = "") -> Iterator[None]:
+        """Turn gRPC and transport errors into `ffd.errors`, and record for `RetryBudget.wait` how the try ended.
+
+        `token` is the one that the call sends. After a connection error, the next try uses the initial address.
+        """
         task = asyncio.current_task()
         cancels_count = task.cancelling() if task else 0
         began_s = _now_s()
@@ -460,7 +465,7 @@ class RetryBudget:
         """Reset the deadline and the backoff after the operation has made progress."""
         self._deadline = _now_s() + self._timeout_s
         self._saved_budget_s = self._timeout_s
-        self._lost_at_s = math.inf
+        self._lost_at_s = math.inf  # since when every try has ended with a connection error
         self._backoff_s = FIRST_PAUSE_S
         self._notify_at = math.inf
         self._first_error_at_s = math.inf  # of the current outage

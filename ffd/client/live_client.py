@@ -124,6 +124,7 @@ class LiveCalls:
                 async with self._connection.subscribe(LiveStub, "Page", request, budget) as messages:
                     async for message in messages:
                         budget.renew()
+                        # A message has only the changed rows. If the keys changed, it also lists them all.
                         updated = {str(getattr(row, key_field)): row for row in decoder.decode(message.rows_json)}
                         previous, merged = rows, rows | updated
                         rows = {row_key: merged[row_key] for row_key in (message.keys if message.moved else rows)}

@@ -1,11 +1,8 @@
 """Compile a task's `cache` field, and warn about caching mistakes.
 
-The two most common mistakes are:
-
-- A cached task depends on an uncached task, which runs every time. The cached task then runs every time too,
-  unless it reads only plain output values from the dependency and those values are unchanged.
-- A cached task runs `python train.py`, but `cache.files` does not list train.py. Editing the script then does not
-  invalidate the cached result.
+`read_cache` compiles the field. `check_caches` warns of a task that can never get a cache hit, for example because it
+uses `run.id` or depends on an uncached task, which runs every time. It also warns if `cache.key` leaves out an argument
+of a Python function, so that another value would reuse the same result.
 """
 
 from __future__ import annotations

@@ -559,6 +559,7 @@ class _Compiler:
         return {key: self.faults.text_of(labels[key], ("labels", key)) for key in labels if key != PYTHON_LABEL}
 
     def _read_python_label(self, labels: object) -> None:
+        """Set `key_order` if the main file was built from Python, where a task can see the order of a dict's keys."""
         is_python = self.given.is_python
         if is_python is None:
             is_python = isinstance(labels, dict) and PYTHON_LABEL in labels

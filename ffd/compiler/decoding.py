@@ -78,7 +78,8 @@ class _Cleaner:
         self.faults = faults
 
     def clean(self, value: Any, info: Any, path: Path) -> Any:
-        parse = None
+        """Return `value` without its invalid parts, or `_DROP`. `info` is the expected type, which may be a union."""
+        parse = None  # the parser of a type such as a duration, used only for its better error message
         if isinstance(info, inspect.Metadata):
             parse, info = (info.extra or {}).get("parse"), info.type
         kinds = _KINDS.get(type(value), ())

@@ -38,7 +38,7 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
             is_final = site.task in final
             scope = base.for_task_once(is_final=is_final) if site.once else base.for_task(task, is_final=is_final)
             scopes[(site.task, site.once)] = scope
-        field = request_field(site.path)
+        field = request_field(site.path)  # such as `gpus`, if the expression gives each item its own resources
         try:
             scope = replace(scope, is_request=True) if field else scope
             program = compile_expr(site.source, scope, expect=site.expect, limits=limits.expressions)
@@ -108,6 +108,7 @@ def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str,
     fail if it read an output of `train`.
     """
     outcomes = {need.task: need.outcome for need in task.needs}
+    # An expression or `when` that mentions the parent's state is assumed to handle its failure.
     guards = program.names if site.path[-1] == "when" else (*program.names, task.when)
     for name in program.names:
         parent, _, rest = name.removeprefix("tasks.").partition(".")

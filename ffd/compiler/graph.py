@@ -17,7 +17,7 @@ from ffd.core.spec import GangRole, Spec, Task
 from ffd.core.text import clean
 
 _DRAWN_NODES = 100
-_DRAWN_LANES = 16
+_DRAWN_LANES = 16  # the columns of vertical lines in a drawing
 _LAYERS_SHOWN = 100
 _NAMES_SHOWN = 6
 _WHEN_SHOWN = 60

@@ -151,6 +151,7 @@ class TextReader:
         return text
 
     def script(self, name: str, source: str, path: Path) -> tuple[str, dict[str, str]]:
+        """Check a `run` script. Return it with a shell variable for each expression, and each variable's expression."""
         source = source.replace("\r\n", "\n")  # Web forms send CRLF, but the shell treats CR as part of a word.
         self.check(source, path)
         if not source.strip():

@@ -1,4 +1,8 @@
-"""Compile parameter declarations. `core.spec_rules.param_values` validates submitted values against them."""
+"""Compile parameter declarations, and work out which of their values are known at submission.
+
+A declaration is either a default value (the *short form*, `lr: 0.1`) or a map (the *long form*, `lr: {type: float}`).
+`Given` holds the submitted values, which `core.spec_rules.param_values` validates.
+"""
 
 from __future__ import annotations
 

@@ -222,5 +222,6 @@ def _uv_variables(task: Task) -> dict[str, Text]:
 
 
 def is_known_at_start(text: Text) -> bool:
+    """Return whether a value is constant or uses only `params`."""
     sources = () if isinstance(text, str) else text.expressions
     return all(name.startswith("params.") for source in sources for name in references(source))

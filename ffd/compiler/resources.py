@@ -1,6 +1,7 @@
 """Compile a task's `resources`, `gang`, `retry` and `timeout` fields.
 
-Tasks with equal settings share one struct instance to save memory.
+`ResourceReader` has a method for each field, which reports invalid values to `faults` and still returns a struct. Tasks
+with equal settings share one struct instance to save memory.
 """
 
 from __future__ import annotations
@@ -118,6 +119,7 @@ class ResourceReader:
     def _topology(
         self, name: str, raw: RawGang, path: Path, known: Mapping[str, bool]
     ) -> tuple[str, bool, tuple[str, ...]]:
+        """Return the topology's level, whether it is required, and its `with`. `known` has all task names."""
         if not isinstance(raw.topology, RawTopology):
             return ("any" if raw.topology is UNSET else raw.topology), True, ()
         topology = raw.topology
@@ -149,7 +151,7 @@ class ResourceReader:
         )
         if max_backoff_ms < backoff_ms:
             self.faults.add((*path, "max_backoff"), "`max_backoff` cannot be shorter than `backoff`")
-        window_ms = self._duration(raw.window, (*path, "window"), -1)
+        window_ms = self._duration(raw.window, (*path, "window"), -1)  # -1 if it is omitted or invalid
         if window_ms == 0:
             self.faults.add((*path, "window"), "`window` must be longer than zero", hint="for example, window: 6h")
         return self._share(

@@ -71,7 +71,7 @@ class RoleReader:
         self._budget.add("expanded_bytes", self._budget.size(shared) * len(roles))
         lead = next((key for key, role in roles.items() if role.service is not True), next(iter(roles)))
         sites, first_site, edges_count = self._tasks.texts.sites, len(self._tasks.texts.sites), self._tasks.edges_count
-        parts = {
+        parts = {  # Only the lead gets the fields that apply once to the whole task, such as `outputs`.
             key: self._read_role(name, fields if key == lead else shared, key, role, path, line)
             for key, role in roles.items()
         }
@@ -155,7 +155,7 @@ class RoleReader:
                 replaced = set(own.get(field, ())) - set(own.get(other, ()))
                 merged[other] = {variable: each for variable, each in merged[other].items() if variable not in replaced}
 
-        def written_at(where: Path) -> Path:
+        def written_at(where: Path) -> Path:  # maps a path in the merged task to the role, if the role set it
             within = where[len(path) :] if where[: len(path)] == path else ()
             if within == ("gang",):
                 return role_path

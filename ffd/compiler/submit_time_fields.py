@@ -148,6 +148,7 @@ class SubmitTimeEvaluator:
             if _contains_expression(result) and {"resources", "gang", "roles"} & set(path[1:3]):
                 self.faults.add(path, "the value of this expression contains `${{`, which is not valid here")
                 raise UnresolvedExpression
+            # Each task that inherits the value (an heir) gets a copy, which counts toward the size limit.
             copies_count = self._heirs_count if path[0] in ("defaults", "storage") else 1
             self._budget.add("expanded_bytes", size_bytes * copies_count)
             return result

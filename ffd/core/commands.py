@@ -5,6 +5,9 @@ payload returns the same response. Reusing the key with a different payload is a
 
 Some commands on a workflow have `if_round`, the round that the sender has seen. If the workflow is in another round,
 because someone has retried it since, the command is a conflict. The value 0 accepts any round.
+
+The core does no I/O, so the daemon fills in the fields that need it, such as the `rows` of a finished workflow or the
+digests of files. `Workflow` is the stored row of a run, in `core.model`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The handlers in `core.step.EFFECT` emit effects, and `daemon.execution` executes them. Every effect
 identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
+
+`AnyEffect` lists the effects. The other classes are their parts, mostly of `Launch`, except for `Waiting` and
+`BatchWaiting`. `Capabilities.x` in a comment names the feature that a runtime needs for that field.
 """
 
 from __future__ import annotations
@@ -109,7 +112,9 @@ class SubmittedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The code and settings that a task without `code` was submitted with. Only the daemon and the runtime use it.
 
-    The first fields describe an `ffd.host.submitted.texts.TaskView`. The others list the edits found at the launch.
+    Such a task runs in the user's directory, where files may be edited while it waits. ffd stores their text at
+    submission, and gives the task that version. The first fields say where the text is (see
+    `ffd.host.submitted.texts.TaskView`). The others list the edits found at the launch.
     """
 
     store: str

@@ -2,6 +2,9 @@
 
 To keep the lines short, output values and checkpoints are left out. Error messages and warnings from a task are
 included, because they have already been truncated.
+
+`event_text` looks up the event's class in `EVENT_FORMATTERS`, which needs an entry for every event. `core.events` says
+what each event means.
 """
 
 from __future__ import annotations

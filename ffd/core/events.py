@@ -5,7 +5,10 @@ log reproduces the stored rows exactly (invariant S22). Events have no timestamp
 of the state machine are committed together and share the timestamp of that commit.
 
 An event is encoded as a msgpack array that starts with its class name. To keep old event logs readable, never rename a
-class, and add new fields only at the end.
+class, and add new fields only at the end. A flag such as `notes_round` or `stops_clocks` selects a newer rule for
+applying the event. Its default is the earlier rule, so that an old log still replays to the stored rows.
+
+`Workflow`, `Task`, `Item` and `Attempt` are the stored rows in `core.model`. A *format* is a storage format's number.
 """
 
 from __future__ import annotations
@@ -247,18 +250,18 @@ class WorkflowReopened(Event, frozen=True, gc=False):
             items from an earlier round are then ignored when the task is loaded.
         asks: Partially retried tasks that must be approved again. An `ApprovalAsked` event follows for each.
         given: The names of the params that a user set, at submission or in a retry.
-        outdated_items, outdated_checkpoints, rejected: The tasks that get `Task.has_outdated_items`,
-            `Task.has_outdated_checkpoints` and `Task.was_rejected`.
+        outdated_items, outdated_checkpoints: The tasks that keep results, or checkpoints, of an older definition.
+        rejected: The tasks whose rejection by an approver stays in force.
         weakened_gates: The tasks whose approval the new definition removes or weakens.
         cause: A failure that this retry leaves in place, so that the workflow fails again.
         only: The task that the user named, if the retry covers only that task.
         code, code_commit: The new code snapshot. Empty if the workflow keeps its snapshot.
-        older_code: The tasks that get `Task.has_older_code`.
+        older_code: The tasks whose results come from an older code snapshot, and their downstream tasks.
         continued: Partially retried tasks whose successful items lose their results and run again too.
         expansions: The computed lists that the workflow keeps.
         removed: The tasks that the workflow no longer has.
-        periods: The new value of `Workflow.periods`. It applies only with `mended`.
-        uncached: The tasks that get `Task.skips_cache`.
+        periods: The new retention periods. It applies only with `mended`.
+        uncached: The tasks that the user named, and that therefore must not reuse a cached result.
     """
 
     workflow: int
@@ -670,7 +673,10 @@ class InputsRead(Event, frozen=True, gc=False):
 
 
 class WorkerJoined(Event, frozen=True, gc=False):
-    """An attempt called `ffd.work_queue`. The first such call creates the task's queue of `count` values."""
+    """An attempt called `ffd.work_queue`, and so became a *worker*, which takes values from its task's queue.
+
+    The first such call creates that queue, with `count` values.
+    """
 
     attempt: AttemptId
     call: str
@@ -719,7 +725,7 @@ class WorkQueueReset(Event, frozen=True, gc=False):
 
 
 class ProgressMade(Event, frozen=True, gc=False):
-    """A failed or preempted attempt had made progress, so the item's earlier failures no longer count as a series."""
+    """A failed or preempted attempt had made progress, so the item's count of failures in a row starts over."""
 
     attempt: AttemptId
 

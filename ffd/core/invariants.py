@@ -3,6 +3,9 @@
 Tests and simulations call `check`, which inspects the whole state without changing it. Each violation starts with the
 invariant's code from docs/invariants.md, such as S7. `ffd.testing.ledger` checks the invariants that span several
 steps.
+
+Most checks recompute a counter or an index from the rows, and compare the two. A step does a limited amount of work,
+so they excuse what `DeferredWork` still lists. For example, `finalize_from` is the (task, item) that an abort reached.
 """
 
 from __future__ import annotations

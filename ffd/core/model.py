@@ -7,6 +7,10 @@ The main objects form a hierarchy:
 * An item runs as a sequence of attempts. At most one attempt is active at a time.
 * An attempt has one or more replicas with ranks 0 to n-1. Together they form a gang.
 
+Their state is in the rows `Workflow`, `Task` and `Item`, and an item contains its active `Attempt`. The definition of a
+task is another class, `spec.Task`. A task is `open` from when its items are created until it ends. A *format* in a
+comment is the number of a storage format.
+
 Fields that end in `_at_ms` are timestamps in milliseconds since the Unix epoch. They are never used for ordering.
 """
 
@@ -519,13 +523,13 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     failure_artifacts: tuple[FailureArtifact, ...] = ()  # oldest first; no expression or cache entry can read them
     run_left_ms: int = 0  # after a restart, the unused part of the project's maximum run time; otherwise 0
     last_progress: Progress | None = None  # None until an attempt with progress has ended
-    avoided: AvoidedNodes | None = None
+    avoided: AvoidedNodes | None = None  # the nodes that its next attempts avoid
     restarted_from: Resources | None = None  # the request before `ffd restart`, until the next attempt starts
-    attention: tuple[Attention, ...] = ()  # at most one of each kind
+    attention: tuple[Attention, ...] = ()  # problems that its owner should look at; at most one of each kind
     first_step: FirstStep | None = None  # of the latest attempt with steps; needs `checkpoint` or `timeout.step`
     job_id: str = ""  # the Slurm job of the latest attempt of an `sbatch` task
     changed_inputs: ChangedInputs | None = None  # the inputs that changed during the successful attempt
-    worker: Worker | None = None
+    worker: Worker | None = None  # its part in the task's work queue
     awaited: tuple[tuple[str, int], ...] = ()  # the (node, replica) that its latest hangs waited for, oldest first
     exited_at_ms: int = 0  # when the last finished attempt ended, if the leader learned of that late
 

@@ -2,6 +2,8 @@
 
 A report may be stale, late, duplicated or out of order. `core.handlers.report_handlers` deals with all these cases,
 and a report never causes an error that stops its sender. `at_ms` is the time of the observation.
+
+Some reports come from the daemon's own checks, or only trigger a step (`Poke`). `AnyReport` lists them all.
 """
 
 from __future__ import annotations

@@ -227,7 +227,7 @@ class Follower:
         self.known = known
         self.may_cancel = may_cancel
         self.board: WorkflowTracker | None = None
-        self.token = START
+        self.token = START  # the position from which to resume the event stream
         self._wants_logs = logs
         self._printer: Printer | None = None
         self._earlier_attempts = earlier_attempts or {}

@@ -1,4 +1,8 @@
-"""`ffd rm`: list the runs and their files, ask, delete them, and report what stays."""
+"""`ffd rm`: list the runs and their files, ask, delete them, and report what stays.
+
+`confirm_and_remove` has the flow. A dry run of each deletion gives a `Plan`, which the user confirms. The deletion is
+then refused if the run has been retried meanwhile. `remove_files` implements --files and --keep-best.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class Plan(NamedTuple):
     files: RunFiles
     removal: Removal
     kept_checkpoints_bytes: int
-    best: str  # the value of the run's objective, or ""
+    best: str  # a line with the best value of the run's objective and the scores of unsuccessful trials, or ""
 
 
 @click.command(cls=ClientCommand)

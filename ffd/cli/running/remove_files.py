@@ -1,4 +1,9 @@
-"""`ffd rm --files`: choose trials of finished runs, list them, ask, and delete their files."""
+"""`ffd rm --files`: choose trials of finished runs, list them, ask, and delete their files.
+
+A *trial* is one item of a task, usually of a sweep. Its *score* is its value of the run's *objective*, the output that
+the run minimizes or maximizes. A *setting* is a group of trials that differ only in a variable such as the seed, and
+is ranked by their mean. With --keep-best, `best_trials` chooses the trials that keep their files.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +94,7 @@ async def _read_plan(client: Client, target: refs.Target, keep_best: int) -> Pla
 
 async def _with_extreme(client: Client, page: WorkflowPage, trial: ItemPage, output: str) -> ItemPage:
     """Add an objective such as `loss_min` to the metrics of an unsuccessful trial, from its curve."""
-    extreme = EXTREMES.get(output[-4:])
+    extreme = EXTREMES.get(output[-4:])  # `min` or `max`, by the suffix of the name
     if trial.state == "succeeded" or extreme is None:
         return trial
     reports = last_reports(trial)
@@ -133,7 +138,7 @@ def best_trials(task: str, trials: Sequence[ItemPage], labels: dict[str, str], c
     for setting in ranking.settings[:count] + complete[:1]:
         if setting.count:
             kept.update(setting.trials)
-    sign = -1 if ranking.is_maximized else 1
+    sign = -1 if ranking.is_maximized else 1  # With this factor, lower is always better.
     ranked = set(ranking.trials)
     scores = {trial.item: trial.outputs[ranking.objective] for trial in trials if trial.item in ranked}
     scores |= {score.item: score.value for score in ranking.incomplete}

@@ -85,7 +85,7 @@ class Arguments(NamedTuple):
     files: tuple[str, ...]
     repeat: RepeatOptions
     code_dir: str
-    keys: dict[str, str]
+    keys: dict[str, str]  # the API keys among the --env options, by variable; see `take_keys`
 
 
 def parse_arguments(
@@ -157,6 +157,7 @@ async def with_own_files(client: Client, submission: Submission, code_dir: str, 
 
 
 def _warn_of_shared_outputs(files: RunSource, command: str) -> None:
+    """Warn if the new command of a repeated sweep adds a path that several trials would write to."""
     from ffd.cli.running.one_line.directory import new_output_warnings
     from ffd.compiler.source.job_file import read_job
 

@@ -155,7 +155,7 @@ def retry(
         except Refusal as refusal:
             return None, _report(refusal, target) if document is None else report_rejection(refusal, source)
 
-    async def work(client: Client) -> int:
+    async def work(client: Client) -> int:  # retries all targets without following them
         if runtime and not dry_run:
             runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
         checked = [await pinned(client, target) for target in targets]
@@ -320,6 +320,12 @@ async def with_new_snapshot(
 async def _retry(
     client: Client, session: Session, target: refs.Target, document: Submission | None, choices: Choices
 ) -> Done | None:
+    """Preview a retry, get any consent that it needs, and send it. Return None after a dry run.
+
+    Consent is needed to discard results (`page.lost`) or checkpoints (`page.lost_checkpoints`), and to keep results
+    that older code made (`page.older_code`). `yes` becomes True once all of it is given. The retry is sent even without
+    consent, because the daemon then refuses it and explains why.
+    """
     dry_run, yes, keep_results, keep_checkpoints, continue_tasks, key = choices
     preview = partial(
         client.preview_retry,
@@ -337,6 +343,7 @@ async def _retry(
         if keep_results and page.work_queues and set(page.resumable) == set(page.work_queues):
             keep_checkpoints, page = True, await preview(keep_checkpoints=True)  # This resumes only those queues.
     except Refusal as refusal:
+        # With a key, the conflict may only mean that an earlier call has already started this retry.
         if dry_run or not key or refusal.code != "conflict":
             raise
     else:

@@ -1,7 +1,9 @@
 """The `ffd run` command, which submits a workflow, follows it, and exits with a code that reflects the result.
 
-If no address is configured and no daemon listens on the default socket, the command starts a temporary daemon (see
-`lifecycle`).
+The command gives two functions to a `lifecycle.runner.Run`. `begin` submits the workflow, and returns a `Follower` or
+an exit code. `end` prints the results. If no address is configured and no daemon listens on the default socket, the
+`Run` starts a temporary daemon. In this module, `workflow` is the generated workflow of a *one-line job*
+(`ffd run -- COMMAND`), or None for a file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The `ffd schedule` commands."""
+"""The `ffd schedule` commands. A *schedule* is a stored submission with a `Timetable`, by which the daemon runs it."""
 
 from __future__ import annotations
 

@@ -94,6 +94,7 @@ def _find_origin(files: dict[str, bytes], name: object, line: int) -> _Origin | 
 
 
 def _may_build(function: ast.FunctionDef, name: object, line: int) -> bool:
+    """Return whether `function` has a `@workflow` decorator that gives it `name`. For a computed name, check `line`."""
     for decorator in function.decorator_list:
         if ast.unparse(getattr(decorator, "func", decorator)).rpartition(".")[2] != "workflow":
             continue

@@ -96,7 +96,7 @@ class WorkflowSubmission(NamedTuple):
     repeat: RepeatOptions = RepeatOptions()
     notify: bool = False
     notified_projects: frozenset[str] = frozenset()  # The command has already said where their notices go.
-    keys: dict[str, str] = {}  # from `take_keys`
+    keys: dict[str, str] = {}  # the API keys among the --env options, by variable; see `take_keys`
 
     async def send(self, client: Client, session: Session, is_quiet: bool = False) -> SubmitResult:
         """Submit the workflow with its code. If the file is invalid, raise `DocumentRefusal` with its errors.

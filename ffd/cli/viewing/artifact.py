@@ -1,4 +1,8 @@
-"""The `ffd artifact` commands, which list and download the files that tasks produced."""
+"""The `ffd artifact` commands, which list and download the files that tasks produced.
+
+A *stored* artifact is in the blob store, and has an `ffd://` URI. A *failure artifact*, also called a *copy* here, is
+what one replica of an unsuccessful attempt stored with `store_on_failure`. A *row* is one line of `ffd artifact ls`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The `ffd describe` command, which shows the details of a workflow, task or item.
 
-The command combines several API responses. With `-o json`, each response appears under its own key.
+The command collects several API responses in the dict `parts`. `-o json` prints that dict, and `_text` formats it with
+`_workflow_text`, `_task_text` or `_item_text`. `Facts` are `Key: value` rows, and *trackers* are W&B and MLflow.
 """
 
 from __future__ import annotations

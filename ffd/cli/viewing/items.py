@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import AttemptPage, ItemPage
 
-# For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
 _DIGEST_CHARS = 12
+# For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
 MAX_ITEMS_WITH_HISTORY = 10_000
 _NUMBER = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?")
 SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {

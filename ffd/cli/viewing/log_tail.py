@@ -1,4 +1,8 @@
-"""`ffd logs --tail`: read the last lines of each log, and little else."""
+"""`ffd logs --tail`: read the last lines of each log, and little else.
+
+`print_tail` reads the end of each log into a `Tail`, and reads further back until that has enough lines. A *gap* is a
+part of the log that was dropped. A progress bar redraws one line with carriage returns, and each drawing is a *state*.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Control characters are escaped on a terminal, but pipes and files receive the original bytes. If there are several
 streams, each line is prefixed with its source. The client library reconnects without losing or repeating lines.
+
+The command builds a `Query`, which selects the logs, and passes its batches to a `Printer`. `log_tail` implements
+--tail, and `log_search` a search without REF. A *gap* is a part of a log that was dropped or cannot be read. A progress
+bar redraws one line with carriage returns, and each drawing is a *state*.
 """
 
 from __future__ import annotations
@@ -387,7 +391,11 @@ class Printer:
     line is still printed if it grows too long or the logs end, or on request (`show_unfinished`).
 
     With `is_clean` or `grep`, lines lose their colors, and a redrawn line keeps only its last (matching) state. In a
-    pipe, each state that matches `grep` gets a line.
+    pipe, each state that matches `grep` gets a line. `is_one` means that only one log is expected, so lines need no
+    prefix.
+
+    Data passes through `take` (buffers incomplete lines), `block` (handles many lines at once), `lines` (filters) and
+    `_print_line`.
     """
 
     def __init__(
@@ -396,7 +404,7 @@ class Printer:
         self.tasks = tasks
         self._looked_up: set[str] = set()  # the tasks that had logs but were not in `tasks`
         self.grep = grep
-        self.is_raw = not sys.stdout.isatty()
+        self.is_raw = not sys.stdout.isatty()  # A pipe or file gets control characters unescaped.
         self.is_clean = is_clean or grep is not None
         self.is_exact = self.is_raw and not self.is_clean  # every byte is passed on
         self.colour = terminal.use_color(sys.stdout)
@@ -574,6 +582,7 @@ class Printer:
         is_redrawn = not self.is_exact and b"\r" in line.rstrip(b"\r\n")
         if self._open is not None and (self._open != stream or is_redrawn):
             self._close_line()
+        # A line was cut if it was printed in part and then closed, so that its rest needs a new prefix.
         is_continued, was_cut = self._open == stream, self._open is None and stream in self._started
         self._open = stream if is_unfinished else None
         (self._started.add if is_unfinished else self._started.discard)(stream)

@@ -1,4 +1,8 @@
-"""The `ffd metrics` command, which plots or exports the points that tasks report with `ffd.progress`."""
+"""The `ffd metrics` command, which plots or exports the points that tasks report with `ffd.progress`.
+
+A *series* has the points of one metric of one item, and a *curve* is a series with its label. With --use, the series
+are ffd's own measurements of GPUs, CPUs and memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The `ffd ls` and `ffd get` commands, which print one-line summaries of workflows, tasks and items."""
+"""The `ffd ls` and `ffd get` commands, which print one-line summaries of workflows, tasks and items.
+
+`ls` fetches the runs, sorts them (`run_order`), and then builds its table: it starts from `workflow_columns`, adds the
+params and outputs (`compare`), and fits the rest to the terminal (`with_description`). A column that is marked `wide`
+appears only with `-o wide`.
+"""
 
 from __future__ import annotations
 

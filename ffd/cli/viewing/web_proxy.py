@@ -88,7 +88,7 @@ class LocalProxy:
             if path in ("/", "/ui"):
                 return web.Response(status=302, headers={"Location": "/ui/"})
             if request.method == "GET" and _STATIC_PATH.fullmatch(path):
-                upstream = await self._send("GET", path, {**headers, "Via": "1.1 ffd-web"}, b"")  # Via: no one's rights
+                upstream = await self._send("GET", path, {**headers, "Via": "1.1 ffd-web"}, b"")  # anonymous, by `Via`
             elif await self._has_key(request):
                 upstream = await self._call(request.method, request.rel_url.raw_path_qs, headers, await request.read())
             else:

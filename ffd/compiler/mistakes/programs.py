@@ -1,4 +1,9 @@
-"""Run the checks for common mistakes, such as a cut-off command, on the program and `env` of one task or gang role."""
+"""Run the checks for common mistakes, such as a cut-off command, on the program and `env` of one task or gang role.
+
+`warn_of_program` is the entry point, and the other modules of this package have most of the checks. A finding that
+`is_certain` refuses a new submission (see `diagnostics`), and any other is a warning. A *foreign* variable is one that
+another tool sets and ffd does not.
+"""
 
 from __future__ import annotations
 

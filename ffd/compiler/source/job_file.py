@@ -1,10 +1,13 @@
-"""Write the generated file of a one-line job, read its options, and read or replace its command.
+"""Write the generated file of a one-line job (`ffd run -- COMMAND`), read its options, and read or replace its command.
 
 The task `main` has the command in one of three forms. Here it is `train.py --lr {lr}`:
 
     command: [train.py, --lr, '${{ matrix.lr }}']              also as `sbatch`
-    run: SETUP <newline> exec train.py --lr "${{ matrix.lr }}"    if the private directory needs links
-    run: train.py --lr "${{ matrix.lr }}" $(SETUP)             the same with torchrun, whose arguments the script is
+    run: SETUP <newline> exec train.py --lr "${{ matrix.lr }}"    if there is a SETUP
+    run: train.py --lr "${{ matrix.lr }}" $(SETUP)             the same with torchrun, which takes this as arguments
+
+The *private directory* is the task's own copy of the code snapshot. SETUP has the shell commands that prepare it,
+mainly by linking to the user's data.
 
 Outside the file, a command is one line with a shell's quoting, in which a sweep's name stands as `{lr}`.
 """

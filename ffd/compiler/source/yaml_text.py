@@ -182,7 +182,7 @@ class _Reader:
             return
         tag = event.tag
         if tag is None:
-            if event.implicit[0]:
+            if event.implicit[0]:  # The scalar is unquoted.
                 value = core_scalar(value)
         elif tag != "!":
             value = self._tagged(value, tag, start)

@@ -256,6 +256,7 @@ def _inline_within_limits(spec: Spec, used: Mapping[str, Subworkflow], budget: B
 
 
 def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -> Spec:
+    """Replace each task with `use` by its copies' tasks and a join, and rewrite the expressions that read them."""
     names.count_growth(spec)
     tasks: list[Task] = []
     finals: list[Task] = []
@@ -271,7 +272,7 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         subworkflow = used[task.name]
         # Copies of one workflow write the same file names. A single copy shares files with its parent instead.
         is_repeated = subworkflow.is_fanout or uses[subworkflow.source] > 1
-        shares = subworkflow.shares_run_dir if is_repeated else None
+        shares = subworkflow.shares_run_dir if is_repeated else None  # whether the copies use the parent's $FFD_RUN_DIR
         labels = copy_labels(subworkflow.bindings) if subworkflow.is_fanout else [""]
         for index, (child, label) in enumerate(zip(subworkflow.children, labels, strict=True)):
             child_tasks, child_finals, (own, *nested) = _inline_child(child, outer, names, is_repeated and not shares)
@@ -418,7 +419,7 @@ def _inline_child(
     tasks, which are those that do not wait for another task to succeed.
     """
     deferred = {name: _parenthesized(renamed(source, names.of)) for name, source in child.later.items()}
-    reads_outer = False
+    reads_outer = False  # whether the current task reads a run-time argument, and so must wait for `outer.needs`
     outer_needs = [need for need in outer.needs if need.task not in child.list_needs]
 
     def rename(name: str) -> str:
@@ -436,7 +437,7 @@ def _inline_child(
         reads_outer = False
         prefixed = _prefixed_task(task, child.prefix, rename)
         if task.name in lists:  # The list of a nested template counts as an expression of its join.
-            renamed(lists[task.name], rename)
+            renamed(lists[task.name], rename)  # called only to set `reads_outer`
         is_entry = all(need.outcome != "success" for need in task.needs)
         if is_entry:
             prefixed = replace(prefixed, when=_conjunction(outer.when, prefixed.when))

@@ -364,6 +364,7 @@ class SubworkflowReader:
         return [self._render(child, binding, path, scope) for child in value] if isinstance(value, list) else value
 
     def _value(self, source: str, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
+        """Evaluate one expression at submit time, with the `item` and `matrix` of `binding`, or raise `_Unresolved`."""
         names = references(source)
         if is_late(names, self._given):
             raise _Unresolved(is_later=True)

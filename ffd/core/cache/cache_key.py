@@ -219,6 +219,7 @@ def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, ite
 
 
 def compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
+    """Do the work of `task_fingerprint`, without reusing an earlier answer."""
     spec = task.vertex.spec
     assert spec.cache is not None
     # A result that depends on an upstream failure or on the run directory is valid only in this workflow. So is

@@ -11,6 +11,9 @@ its task read and wrote (see `reads`). If one of them has changed, the task runs
 * No write of the task was seen, as in a pod, but it has since run with other inputs, and a dependent seems to read its
   files. For example, `prep` writes rows.csv with n=1000, then with n=10, and then has a hit for n=1000. The results of
   one task in one directory are called a *series*.
+
+The core reads no files. `ChangedReads` is the daemon's report on a result's files: the inputs that have `changed`, are
+`gone` or could not be read (`unchecked`), and the outputs that were `overwritten`.
 """
 
 from __future__ import annotations

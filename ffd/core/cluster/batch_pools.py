@@ -1,6 +1,7 @@
 """Decide which pool of a batch system, such as Slurm, can run a task, and how much time the task needs there.
 
-A batch system lends nodes for a limited time. With a limit of 24 hours:
+A *pool* is a set of equal nodes, which `pool.node` describes. A batch system lends them for a limited time, as an
+*allocation*. With a limit of 24 hours:
 
     task                             starts on nodes that have at least
     `timeout.run: 3h`                3 hours left
@@ -28,7 +29,7 @@ from ffd.core.text import counted, duration_text, some
 
 MIN_OVERHEAD_MS: Final = 20_000
 MAX_OVERHEAD_MS: Final = 600_000
-MAX_SLICE_MS: Final = 600_000
+MAX_SLICE_MS: Final = 600_000  # the most working time that a task with `checkpoint` needs besides its grace period
 MAX_REASONS_COUNT: Final = 4
 UNLIMITED_MS: Final = 365 * 86_400_000
 USUAL_TIME_MS: Final = 86_400_000  # requested where there is no time limit, unless a task needs more
@@ -66,6 +67,7 @@ def replicas_per_node(node: Node, request: Resources) -> int:
 
 
 def _room(node: Node, placed: list[Resources], request: Resources) -> int:
+    """Return how many more replicas with `request` fit on a node that already has the replicas `placed`."""
     count = node.slot_count - len(placed)
     if request.gpu_count:
         count = min(count, (node.gpu_count - sum(map(gpu_share, placed), Fraction(0))) // gpu_share(request))

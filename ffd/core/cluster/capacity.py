@@ -44,8 +44,8 @@ class ClusterCapacity:
         drains: The time of each node's scheduled drain.
         expiring: The nodes that have an expiry time or a scheduled drain.
         unhealthy: The nodes that report a health problem in `Node.conditions`.
-        faulty: The nodes with `Node.lost_gpus` or a `Node.gpu_problem`.
-        filled: The nodes with `Node.filled_gpus`.
+        faulty: The nodes with unusable GPUs (`Node.lost_gpus`) or a `Node.gpu_problem`.
+        filled: The nodes on which programs outside ffd fill the memory of some GPUs (`Node.filled_gpus`).
         memo: The cache that `scheduler.fit.fit_index` keeps between placement searches.
         mix: The distribution of recent GPU requests.
         feasibility_cache: For each request, the reason why it would not fit on the empty cluster, or "" if it would.

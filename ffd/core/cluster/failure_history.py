@@ -101,8 +101,8 @@ class FailureHistory:
             return self.confirm(item, attempt.places, at_ms, renews=True)
         if cause is None or cause.kind not in RECORDED_CAUSES or not cause.node:
             return {}
-        if not cause.failed_node and attempt.is_multi_node:
-            return {}  # That node may only have waited. The awaited one is in `Item.awaited`.
+        if not cause.failed_node and attempt.is_multi_node:  # The gang hung.
+            return {}  # `cause.node` may only have waited for another node, which `Item.awaited` names.
         earlier = self.nodes.get(cause.node, ())
         if cause.kind == "node-lost" and any(
             other.kind == "node-lost" and other.at_ms > attempt.admitted_at_ms for other in earlier

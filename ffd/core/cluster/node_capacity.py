@@ -182,7 +182,11 @@ class NodeCapacity:
         return max(count, 0)
 
     def extended_fit_count(self, label: str) -> int:
-        """Return how many more replicas that require a label the extended resources allow, or else the most slots."""
+        """Return how many more replicas with this node label fit into the node's extended resources.
+
+        An extended resource is any other counted one, such as huge pages. If the label takes none, return the node's
+        number of slots.
+        """
         taken = self.node.extended_by_label.get(label, {})
         return min([self.extended[name] // amount for name, amount in taken.items()], default=self.node.slot_count)
 
@@ -277,6 +281,7 @@ class NodeCapacity:
                 self.whole_count += 1 if millis > 0 else -1
 
     def _all_gpus_match(self, is_free: bool) -> bool:
+        """Return whether all GPUs are entirely free or, if `is_free` is false, entirely allocated."""
         return self.whole_count == len(self.gpu_millis) if is_free else not any(self.gpu_millis)
 
     def snapshot(self) -> tuple[Any, ...]:

@@ -18,6 +18,9 @@ A streak may come from broken hardware or from bugs in the users' code. A *witne
 runs 4 and 6 fail here while her run 5 works elsewhere, run 5 is a witness. A *rest* is a period in which the hardware
 gets no new work (see `handlers.faults.rests`).
 
+A *probe* is a waiting run that goes first, to test the hardware. An *outage* is a streak of the whole cluster that
+points to something that the nodes share. Starts are then *paced*: each user has to wait for her turn.
+
 Nothing here is stored, so a new leader counts from zero. `handlers.faults.early_errors` acts on the streaks.
 """
 

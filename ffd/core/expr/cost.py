@@ -54,6 +54,10 @@ class _InputSize(msgspec.Struct):
     step_bytes: int = 0
 
     def add(self, weight: _ValueSize, mentions: int, in_loops: int, indexed: int, *, concatenated: bool) -> None:
+        """Add one input. The counts are those of `program.Input`.
+
+        `concatenated` means that a loop may iterate over several inputs together, as in `(a + b).map(...)`.
+        """
         self.total += weight.total * mentions
         self.items = self.items + weight.longest * mentions if concatenated else max(self.items, weight.longest)
         self.item_bytes = max(self.item_bytes, weight.item)

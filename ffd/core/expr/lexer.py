@@ -2,6 +2,9 @@
 
 The CEL library does the actual parsing. This lexer finds the information that the library does not expose: the
 variables to fetch before evaluation, the calls that ffd computes in Python, and the loop structure for cost estimates.
+
+`read` is the entry point. In `_Reader`, an `index` is a position in the list of tokens, and `start` and `end` are
+usually character offsets in the source.
 """
 
 from __future__ import annotations
@@ -151,7 +154,7 @@ class _Reader:
     def __init__(self, source: str) -> None:
         self.source = source
         self.tokens = tokenize(source)
-        self.match = _match_brackets(self.tokens)
+        self.match = _match_brackets(self.tokens)  # the index of each bracket's partner
         self.problems: list[Problem] = []
 
     def read(self) -> ScanResult:
@@ -255,7 +258,7 @@ class _Reader:
                     commas = self._count_commas(index + 1, closing)
                     calls.append(Call("replace", start, end, inner_start, inner_end, target_end, commas))
                 continue
-            if token.text == "size":
+            if token.text == "size":  # ffd computes `size` only of a single variable, and leaves the rest to CEL.
                 first, last = self.tokens[index + 2], self.tokens[closing - 1]
                 if not any(ref.start == first.start and ref.end == last.end for ref in refs):
                     continue
@@ -350,6 +353,7 @@ class _Reader:
                 if opening is None:
                     return 0, False
                 before = self._name(opening - 1)
+                # Postfix brackets are a call or an index. Others are a literal or a group, where the list begins.
                 postfix = (before and before != "in") or self._text(opening - 1) in (")", "]", "}")
                 is_member = self._text(opening - 2) == "."
                 known = before in LOOPS if is_member else before in FUNCTIONS

@@ -3,7 +3,9 @@
     waiting ──► dependencies met, `when` is true ──► unapproved ──► approved: the task can start
                                                                 └──► rejected: the task fails
 
-`control.approve` records the decision, and `completion` handles its consequences.
+`control.approve` calls `refuse` and records the decision, and `completion` handles its consequences. A manual retry
+calls `check_weakened_gates` and `standing_rejections`, so that it cannot bypass an approver. A *gate* is a task with
+`approve`.
 """
 
 from __future__ import annotations

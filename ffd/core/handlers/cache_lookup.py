@@ -101,7 +101,8 @@ def look_up(context: StepContext, live: LiveWorkflow, left: DeferredWork) -> Non
             misses.append(number)
 
     if hits_to_verify and SPLIT_DATA_VARIABLE in declared_variables(task.vertex.spec.env):
-        # The last trial delivers the new data, so each must know which others run (`Staging.unlaunched_items`).
+        # The last trial to end copies the trials' new data files to the user's directory, so each must know which
+        # others run (`Staging.unlaunched_items`). The misses therefore wait until the hits are verified.
         for number in misses:
             live.artifact_checks[name, number] = WAITING_MISS
             hits_to_verify.append((number, ()))
@@ -304,7 +305,8 @@ def note_reads(context: StepContext, task: LiveTask, running: Attempt, report: R
     known = running.reads or {}
     limit_bytes = reads_limit_bytes(context.state.limits.results_bytes, number, len(task.items))
     added = added_reads(known, report.reads or {}, limit_bytes, prefers_data=number >= COMPLETE_ITEMS_COUNT)
-    # Only the last exit shows what the whole gang left unchanged. Named data and the daemon's notes come first.
+    # `named_reads` has the files that the command names, and the daemon's notes. Only the last exit shows what the
+    # whole gang left unchanged. The size is limited, so those that are not Python code are kept first.
     recorded = {**known, **added}
     named = {name: recorded.get(name, version) for name, version in (report.named_reads or {}).items()}
     data = {name: named[name] for name in named if not name.endswith(".py")}

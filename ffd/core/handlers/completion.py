@@ -2,7 +2,12 @@
 
 These handlers implement automatic retries with backoff, dependency resolution, fail-fast, `finally` tasks and workflow
 completion. To "open" a task means to create its items and make them ready to run. The handlers react to events, never
-directly to commands or reports.
+directly to commands or reports. The main chain is:
+
+    open_task ► (the items run) ► attempt_ended ► item_ended ► task_ended ► open_task of the next tasks, or the end
+
+To *abort* a workflow is to stop its main tasks early. The event is `WorkflowDoomed`, and `row.verdict` then has the
+state in which the workflow will end.
 
 `live` is a workflow in memory, and the `row` of a workflow or task is its stored state. The main tasks are all but the
 `finally` tasks. `context.emit` changes the state at once, and the event's handler runs later.
@@ -314,9 +319,7 @@ def _retry_or_fail(context: StepContext, live: LiveWorkflow, attempt: AttemptId,
             context.emit(ev.ItemEnded(attempt, "failed", cause))
             return
 
-    assess_attempt(
-        context, attempt, spec, item, cause
-    )  # Record its progress, and the nodes that the retry should avoid.
+    assess_attempt(context, attempt, spec, item, cause)  # Record its progress, and the nodes to avoid.
     pause_window(context, live, attempt, item)
     check_ended_attempt(context, live, attempt, item, cause)  # Warn the user if the item keeps making no progress.
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):

@@ -118,8 +118,10 @@ def assess_attempt(context: StepContext, attempt_id: AttemptId, task: Task, item
     if attempt.is_multi_node:
         has_progressed = nodes_proven_at_ms(item, attempt, state.policy, state.now_ms) > 0
         counted = cause
+        # In a hang, `cause.node` may only have waited for another node. A second failure would make it a suspect (see
+        # `recovery`), so do not count this one if the gang can start at once without that node.
         has_only_waited = cause.node != cause.failed_node
-        if has_only_waited and avoided is not None and cause.node in avoided.failed:  # It would make a suspect.
+        if has_only_waited and avoided is not None and cause.node in avoided.failed:
             spec = state.workflows[attempt_id.workflow].spec_of(attempt_id.task, attempt_id.item)
             unusable = [cause.node, *listed_nodes(state, spec, item, state.now_ms)]
             if fits_now_without(state, spec, len(attempt.places), unusable):

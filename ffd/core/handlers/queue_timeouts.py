@@ -4,9 +4,11 @@
               (timers do not run)           (timers run, unless the workflow is suspended)
 
 A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
-other tasks. The limit applies again if the task becomes able to run. `timers` handles expired timers.
+other tasks. `update_feasibility` records which tasks are *infeasible* in this way, and runs again when nodes, node
+pools or quotas change. `timers` handles expired timers.
 
-`timeout.queue` does not fail a gang while its guests or other victims use their grace period.
+`timeout.queue` does not fail a gang while its *victims*, the tasks that are being stopped to make room for it, use
+their grace period.
 
 A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
 
@@ -101,7 +103,7 @@ def watch(context: StepContext, live: LiveWorkflow, name: str, numbers: Iterable
 def awaits_victims(state: State, live: LiveWorkflow, attempt: AttemptId) -> bool:
     """Return whether other gangs are being stopped to make room for a pending item.
 
-    A restart of the daemon loses the reservation that names the victims, but a guest stores its hosts.
+    A restart of the daemon loses the reservation that names the victims, but a guest stores whose nodes it uses.
     """
     subject = subject_of(state, live, attempt.task, attempt.item)
     if any(each.victims and item_key(each.entry) == subject.key for each in state.reservations.values()):

@@ -69,8 +69,10 @@ def start_recovery(context: StepContext, attempt_id: AttemptId, item: Item, caus
     if delay_ms > MAX_BACKOFF_MS or not deserves_hold(item, attempt, cause):
         return
     live = state.workflows[attempt_id.workflow]
+    # The *period* is how long the gang may go without progress and still keep its nodes.
     is_full_period = has_full_period(state, live, live.spec_of(attempt_id.task, attempt_id.item), item, ended=attempt)
     retry_at_ms = state.now_ms + delay_ms
+    # A gang that has never run has its own rule after a failed image pull. None means that the usual rule applies.
     is_held = first_pull_hold(state, attempt_id, item, attempt, cause)
     keeps_turn = is_held is not None and _must_keep_its_turn(state, attempt_id)
     if keeps_turn and not is_held:

@@ -3,6 +3,10 @@
 A report is an observation, such as a process exit. `completion` handles the resulting events. For expired timers and
 the list of nodes, see `timers` and `inventory`.
 
+The longest path is a replica's exit. `replica_exited` reads its cause and outputs, and `_replica_ended` records them.
+While other replicas run, `_stop_gang_if_decided` may stop them. After the last one, `_end_attempt` emits
+`AttemptEnded` and updates the health of the nodes.
+
 A report is stale if it is about any attempt other than the item's current one. Stale reports are counted and discarded
 (invariant S11). `state.current` returns None for a stale attempt, and otherwise its
 (workflow, task, item, attempt), which the functions here call `current`.
@@ -93,7 +97,7 @@ def replica_started(context: StepContext, report: reports.ReplicaStarted) -> Non
     if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(context, report.attempt, current, report.rank, report.place)
-    if context.state.unconfirmed:
+    if context.state.unconfirmed:  # attempts from an earlier leader that are not yet known to be running
         confirm_running(context, report)
     # A replica that the task wrapper must still set up counts as started only in `replica_set_up`.
     if not (report.precedes_setup and needs_staging(live, task)):
@@ -212,7 +216,8 @@ def replica_exited(context: StepContext, report: reports.ReplicaExited) -> None:
         elif cause is None:
             outputs, warnings, metric_values = _parse_output_file(context, report, replica_spec, attempt)
     _add_reported_warnings(warnings, report, has_failed=cause is not None)
-    for name in report.artifact_warnings:  # The SDK reports an output that it has discarded there.
+    # These warnings also name the outputs that the SDK has discarded. That does not matter if a lower rank set them.
+    for name in report.artifact_warnings:
         if name in spec.outputs and is_set_by_lower_rank(spec, attempt, name, (report.rank, 0)):
             warnings.pop(name, None)
     if cause is None:
@@ -373,9 +378,8 @@ def _replica_ended(
         if len(attempt.exited) < replica_count:
             _stop_gang_if_decided(context, report.attempt, item, attempt, report.rank, cause, spec)
             if item.state == "launching" and _have_started(attempt, replica_count):
-                context.emit(
-                    ev.AttemptRunning(report.attempt)
-                )  # This exit stands in for the last missing start report.
+                # This exit stands in for the last missing start report.
+                context.emit(ev.AttemptRunning(report.attempt))
             return
 
     outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
@@ -384,6 +388,7 @@ def _replica_ended(
         attempt_cause = with_service_failure(attempt_cause, spec, item, attempt)
     outcome, attempt_cause = worker_outcome(task, report.attempt.item, outcome, attempt_cause)
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
+    # The warnings by name include those about outputs that were set to invalid values, which can fail the attempt.
     rejected = _current_warnings(attempt, outputs, warnings) if warnings or attempt.warnings else warnings
     if outcome == "succeeded" and all_metric_values:
         outputs, warnings = _with_metric_outputs(context, spec, attempt, outputs, warnings, all_metric_values)
@@ -489,9 +494,8 @@ def _end_attempt(
 
     early_error: EarlyError | None = None
     if outcome == "succeeded":
-        if (
-            context.state.streaks.error_at_ms or context.state.streaks.hosts
-        ):  # A success can end a streak of early errors.
+        # A success can end a streak of early errors.
+        if context.state.streaks.error_at_ms or context.state.streaks.hosts:
             note_working(context, attempt_id, attempt)
         output_warnings = _all_warnings(attempt, spec, outputs, warnings)
         final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)

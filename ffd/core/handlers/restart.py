@@ -227,7 +227,11 @@ def _switch_definition(context: StepContext, live: LiveWorkflow, command: Restar
 
 
 def _only_takes_edits(live: LiveWorkflow, command: Restart) -> bool:
-    """Return whether a plain restart names a task or a run that still waits, and that runs in the user's directory."""
+    """Return whether the restart stops nothing, and only makes a waiting task or run use the user's edited files.
+
+    A run in the user's directory gets its files as they were at submission. A restart without options, of tasks that
+    have not started, replaces those files with the current ones.
+    """
     is_plain = command.spec is None and not (command.code or command.pause or command.without) and command.item < 0
     if not is_plain or live.row.code or not live.row.base_dir or (command.task and command.task not in live.tasks):
         return False

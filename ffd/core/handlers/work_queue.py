@@ -5,7 +5,9 @@ values are left undone (invariant S32). The core knows a value only by its *posi
 `workflow.work_queue.owners`).
 
 A request names the value that its worker has done, and the worker moves on only if that is its current value. So a
-repeated or late request changes nothing. The daemon responds with the worker's current value.
+repeated or late request changes nothing. The daemon responds with the worker's current value. `report.call` identifies
+the program's call of `ffd.work_queue`, and `worker.call` is empty until the attempt's first request. A value's *label*
+is its text for display. The worker that has taken a value is its *owner*.
 
 With `skip_spare_workers`, an item without a value is *spare*. Values never change their owner, so once all are taken,
 a spare item cannot affect the result. It is skipped, even if it has failed, and the owners decide the task's outcome.
@@ -73,7 +75,7 @@ def value_requested(context: StepContext, report: ValueRequested) -> None:
             )
         )
         _take_next(context, task, report.attempt)
-    elif report.current != NO_VALUE:
+    elif report.current != NO_VALUE:  # The worker only sends the label of its current value.
         if report.current == worker.current and report.label and not worker.label:
             context.emit(ev.ValueNamed(report.attempt, report.label))
     elif report.done != NO_VALUE and report.done == worker.current:

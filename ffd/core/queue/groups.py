@@ -17,7 +17,10 @@ Each kind arranges its lanes in a tree of branches that mirrors the tenant tree.
 share, and a lane orders its items by priority. `scheduler.user_order` orders the lanes of one project.
 
 Entries are deleted lazily. When an item is admitted or cancelled, its entry becomes stale and usually stays in the lane
-until it reaches the head. `State.is_eligible` decides whether an entry is still valid.
+until it reaches the head. `State.is_eligible` decides whether an entry is still valid. Methods get that `State` as the
+argument `truth`.
+
+A *dry run* simulates scheduling on the real queue, and an `UndoLog` (`journal`) then reverts its changes.
 """
 
 from __future__ import annotations
@@ -154,7 +157,7 @@ class DeferredSearch(NamedTuple):
 
     until_ms: int
     versions: tuple[int, int]  # of the node inventory and the tenant settings
-    needs_patience: bool  # False if no gang could find a victim before `until_ms`
+    needs_patience: bool  # True if it gives running work time to end; False if it has no victim before `until_ms`
 
 
 class Shape:

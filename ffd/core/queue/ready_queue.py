@@ -7,6 +7,9 @@ which groups are blocked and when the scheduler must reconsider them. `State.app
 A *shape* is a resource request, a *kind* is the gangs of one shape with similar durations, and a *lane* is one user's
 gangs of a kind in one project. A kind's *branches* mirror the tenant tree, and `Branch.offer` makes the scheduler look
 at one again. A shape's *owner* is a recovering gang that has the shape to itself.
+
+A group is *blocked* if its gangs do not fit, and *held back* if they fit but would delay a reservation. Either result
+is saved with change counters, `ClusterCapacity.version` and for the latter also `stamp`, and holds until they change.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         used: The tenant's current usage.
         nominal: The amount that the tenant may use without borrowing.
         bound: The tenant's limit, including borrowing.
-        request: The requested amount.
+        requested: The requested amount.
         kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it. For
             `GPUS_PER_USER`, it is what the user's other pending gangs need, and `used` is the user's own usage.
         is_pool: True if the requester is within its own limit and is blocked by an ancestor's quota.
@@ -171,9 +171,8 @@ def allowed_models(tenancy: TenantTree, tenant: Tenant, request: Resources, repl
 
 def _model_limits(tenancy: TenantTree, tenant: Tenant, request: Resources, replicas: int) -> ModelLimits | None:
     """Return how much of each GPU model a gang with roles may use, or None if no model's quota restricts it."""
-    gpu_groups = [
-        group for group in groups_of(request, replicas) if group.request.gpu_count
-    ]  # replicas with equal requests
+    # A group is the replicas with equal requests.
+    gpu_groups = [group for group in groups_of(request, replicas) if group.request.gpu_count]
     gang_millis = sum([group.request.held_gpu_millis * len(group.ranks) for group in gpu_groups])
     distinct_models = dict.fromkeys([model for group in gpu_groups for model in tenancy.models_for(group.request)])
 

@@ -13,6 +13,9 @@ and how much idle quota they do not lend (`reserve`). For example, in GPUs:
 
 The counters are updated incrementally and are always exact (invariant S7). Only `State.apply` and dry runs may change
 them. See `quota.admission` for the quota checks and `quota.fair_share` for shares.
+
+The tree also keeps a moving average of each tenant's usage (*usage decay*), and *marks* the tenants that have changed,
+so that the scheduler updates only their part of its queue order (`take_changed`).
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ class Tenant:
             fair-share order.
         is_open: Whether this tenant and all of its ancestors are enabled.
         has_quota: Whether this tenant or an ancestor has a quota.
-        quota_resources: The resources for which this tenant or an ancestor has a quota.
+        quota_resources: The resources for which this tenant or an ancestor has a quota. Only for membership tests.
         spent_budget: A spent budget of this tenant or an ancestor, or None. It counts as a quota for `gpus`.
         is_marked: Whether the next `TenantTree.take_changed` call will return this tenant.
         decayed_usage: The moving average of `usage` as of `decay_tick`. Empty if usage decay is off.
@@ -93,9 +96,7 @@ class Tenant:
         self.lent: dict[str, int] = {}
         self.is_open: bool = parent.is_open if parent else True
         self.has_quota: bool = parent.has_quota if parent else False
-        self.quota_resources: frozenset[str] = (
-            parent.quota_resources if parent else frozenset()
-        )  # membership tests only
+        self.quota_resources: frozenset[str] = parent.quota_resources if parent else frozenset()
         self.spent_budget: SpentBudget | None = parent.spent_budget if parent else None
         self.is_marked = False
         self.known_share = UNKNOWN

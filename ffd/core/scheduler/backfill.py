@@ -72,8 +72,8 @@ class Reservation(NamedTuple):
         key: The key in `State.reservations`, if it may differ from the lane's shape (see `parallel_preemption`).
         inventory_version: The version of the inventory for which the `places` were chosen.
         shape: The gang's shape, which identifies its guests. A preemption's reservation has no guests, and no shape.
-        blocked_since_ms: The blockers that were admitted by this time are the original ones (see `blockers`). Only a
-            hold sets it.
+        blocked_since_ms: Among the attempts in the gang's way, those admitted by this time are the original ones (see
+            `blockers`). Only a starvation hold sets it.
     """
 
     entry: Entry

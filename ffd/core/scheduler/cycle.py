@@ -31,6 +31,8 @@ Terms:
 * A *shape* is a resource request, and a *kind* is the gangs of one shape with similar durations. A *lane* is one
   user's queue within a kind, and a *candidate* is a pending gang with its lane.
 * A *proposal* is a decision to start a gang or to preempt for it. A `block` is a quota that keeps a gang from starting.
+* A gang is *held back* if it fits, but would delay a reservation. It is *starving* if it has waited so long that nodes
+  are held for it.
 * A reservation is *enforced* once the gangs that the cycle tries next must not delay it. `_obligations` knows which
   reservations and holds apply to a given gang. Resources that are *set aside* temporarily count as used.
 * A *rest* keeps new work off hardware after early errors in a row, and a *probe* is a gang that starts out of turn to

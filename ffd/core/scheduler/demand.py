@@ -97,6 +97,7 @@ def demand(state: State) -> tuple[Waiting, ...]:
         groups, postponed = _groups_without_room(state)
         with state.tenancy.trial():
             pending = [(group.lane.kind.shape.owner, each) for group in groups for each in _batch_demand(state, group)]
+        # A recovering gang, the `owner` of its shape, is reported with the nodes of its recovery hold.
         by_owner, holds = dict(pending), {hold.key: hold for hold in active_holds(state)}
         held = [_hold_demand(state, hold, by_owner.get(key)) for key, hold in holds.items()]
         for group, nodes in postponed:
@@ -194,6 +195,7 @@ def _hold_demand(state: State, hold: RecoveryHold, pending: BatchWaiting | None)
         return None
     suspects = [hold.suspect] if hold.suspect else []
     listed = listed_nodes(state, hold.task, item, state.now_ms)
+    # A gang that must be within one Slurm job cannot add nodes to those that it has, so it keeps none.
     needs_new_job = hold.missing_count > len(suspects) and not is_divisible(waiting.resources, waiting.gang)
     return replace(
         waiting,

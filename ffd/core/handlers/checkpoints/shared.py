@@ -7,7 +7,10 @@ A submission, a retry and a restart all call `claim_directories`. For example:
 
 The command does not matter, because equal commands can differ in an inherited variable, and would overwrite each
 other's files in any case. Two unfinished runs may have one directory only if one waits for the other (`after`), or if
-a task accepts `shared_checkpoints`.
+a task accepts the doubt `shared_checkpoints`.
+
+A *training* is a task with a checkpoint directory, and a `Place` identifies that directory. A directory's *users* are
+the runs that save there.
 """
 
 from __future__ import annotations

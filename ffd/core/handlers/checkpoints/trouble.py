@@ -32,7 +32,7 @@ _SELECTIVE: Final = re.compile(r"\*[0-9]")  # `c-*000` is meant to pass over the
 
 
 def _set_warning(context: StepContext, live: LiveWorkflow, producer: LiveTask, kind: str, text: str) -> None:
-    """Begin an episode of trouble on an unfinished producer, or end it if `text` is empty."""
+    """Give an unfinished producer a warning of this kind unless it has one, or clear it if `text` is empty."""
     if not producer.items or producer.items[0].state in TERMINAL:
         return
     item = producer.items[0]
@@ -89,7 +89,7 @@ def check_matches(context: StepContext, live: LiveWorkflow, producer: LiveTask) 
 def check_protection(context: StepContext, live: LiveWorkflow, producer: LiveTask, found: KeptCheckpoint) -> None:
     """Warn if the task wrapper could not link a new checkpoint. The warning ends with one that it could link."""
     text = ""
-    if found.path and not found.size_bytes:
+    if found.path and not found.size_bytes:  # ffd has no links of its own to the files.
         text = (
             f"ffd cannot protect {found.name} with hard links, so the best checkpoint is lost if the program deletes "
             "it; keep all checkpoints, or save in a subdirectory of a volume that supports links"

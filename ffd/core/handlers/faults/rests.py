@@ -123,7 +123,7 @@ def end_rests(context: StepContext, devices: Iterable[Device], why: str) -> None
             for other in _resting_nodes_of(state, host_of(state.capacity, node)):
                 context.emit(ev.NodeRestEnded(other, (), why))
         for streak in _streaks_of(state, node, gpus):
-            streak.rests_count += not why
+            streak.rests_count += not why  # Only a rest that ran to its end counts.
             streak.active_at_ms = context.now_ms
             streak.has_probed = False
             streak.decide_at_count = 0
@@ -191,7 +191,7 @@ def end_due_rests(context: StepContext) -> None:
         end_rests(context, [(node, due)], "")
         if due and node in state.capacity.nodes:
             _probe_after_rest(state, node, due)
-    while state.health.resting and not _is_within_limit(state, ("", ())):
+    while state.health.resting and not _is_within_limit(state, ("", ())):  # with nothing added
         node = list(state.health.resting)[-1]
         end_rests(context, [(node, tuple(state.health.mark(node).rests))], "too much hardware is out of service")
 

@@ -11,6 +11,9 @@ With several runs, the workflow starts once all of them are successful at the sa
 The waiting workflow's row follows the other run's state, so nothing is looked up after a restart. The core does not
 know finished runs. The daemon therefore attaches the other run's state to a submission or retry, and cancels the
 workflows whose run it has deleted (`daemon.backend.awaited_runs`).
+
+An `AwaitedRun` is that copy of the other run's state, with its directory. A *waiter* is a workflow that has one. The
+state `released` means that a user has ended the wait with `ffd set`.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ def workflow_ended(context: StepContext, event: WorkflowEnded) -> None:
 
 
 def workflow_retried(context: StepContext, live: LiveWorkflow, command: Retry) -> None:
-    """Update the waits for a retried workflow, and its own.
+    """Tell a retried workflow's waiters that it runs again, and update the runs that it waits for itself.
 
     If its wait is over, it gets the files of the other run's latest success, unless it keeps results of the older ones.
     """

@@ -70,6 +70,7 @@ def count_budgets(context: StepContext, *, has_new_settings: bool) -> None:
     event_count = len(context.events)
     schedule = state.tenancy.budget_schedule
     is_new_leader = not schedule.counted_at_ms  # It may follow a release that warned no items.
+    # A threshold may rest on time in which no task ran. It can be taken back once the real use is known.
     corrects = schedule.may_be_overcounted and not _has_unconfirmed_use(state)
     if corrects:
         schedule.may_be_overcounted = False
