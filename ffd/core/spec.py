@@ -5,6 +5,9 @@ Field names end with their unit. Equal specs encode to the same bytes, so a dige
 
 A string that may contain `${{ }}` expressions has the type `Text`. It is a `Template` if it contains an expression.
 Otherwise it is a plain `str`, which keeps the common case cheap.
+
+Start at `Spec`, near the end, and at its `Task`; the other structs are their fields. A task's inputs, artifacts,
+metrics and Python environment have no fields, and are entries of `Task.env` (see `packed_env`).
 """
 
 from __future__ import annotations
@@ -252,7 +255,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     each: str = ""  # the pattern for the last file of each checkpoint, if other tasks can read the checkpoints
     keeps_all: bool = False  # a later task may read any of them, so a reader's success does not release one
     keep: Ranking | None = None  # the only scored checkpoints to keep
-    chosen_by: tuple[Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the winners of these
+    chosen_by: tuple[Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the best by these rankings
     is_per_item: bool = False  # the runtime chooses the directories despite `path` (`compiler.checkpoints.per_item`)
     resume_after_timeout: bool = False  # the implied retry also covers `timeout.run`
 
@@ -402,7 +405,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     role_programs: Annotated[dict[str, RoleProgram], Affects.WORK_IN_PART] = {}  # by the names in `gang.roles`
     # The dependencies that the author listed, as opposed to inferred ones. Set only where a cache key may need them.
     written_needs: Annotated[tuple[str, ...], Affects.WORK_IN_PART] = ()
-    # The names of the artifacts with that field.
+    # The names of the artifacts with `optional_checkpoint`.
     optional_checkpoint: Annotated[tuple[str, ...], Affects.EXECUTION] = ()
     pause_on_nan: Annotated[bool, Affects.EXECUTION] = False
     # On a join task, the type in expressions of each of `SubworkflowCopy.results`.
@@ -562,14 +565,14 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
-    rules: int = 1  # version of the semantics (see `keeps_values` and `Dag.is_failure_allowed`)
+    rules: int = 1  # the `SEMANTICS_VERSION` at submission; see `keeps_values` and `Dag.is_failure_allowed`
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
     code: Code | None = None
     results: dict[str, Result] = {}  # the top-level `outputs` of a sub-workflow
     after: str = ""  # a reference to the run that must succeed first, which is resolved at submission
     run_results: dict[str, RunResult] = {}  # the top-level `outputs` of a main workflow
     is_python: bool = False  # `@ffd.workflow` submitted it, so its expressions keep the order of a dict's keys
-    has_selected_dicts: bool = False  # that has mattered for a `matrix` or a sub-workflow's argument at submission
+    has_selected_dicts: bool = False  # that order has affected a `matrix` or a sub-workflow's argument at submission
     source: bytes = b""  # the submitted files, which comparisons ignore; see `core.repeats.source_files`
     # The file omits `fail_fast`, so a rejection aborts the run, and a failed run does not wait for approvals.
     is_fail_fast_unset: bool = False

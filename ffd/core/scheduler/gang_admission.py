@@ -8,11 +8,14 @@ A gang must pass these checks. If an elastic gang fails one and may already shri
     It delays no reservation or hold of another gang.       `HELD_BACK`
     It takes no quota that is set aside for another gang.   a `QuotaBlock`
 
-A gang that is held back may still start as a guest (see `guest_admission`).
+The cycle enters `usable_nodes_only` and calls `admit_or_explain`, which returns a `Proposal` or that result. A gang
+that is held back may still start on reserved nodes: as a guest (`admit_as_guest`), or because it preempted for them
+(`admit_on_reserved_nodes`).
 
 A *shape* is a resource request, a *lane* is one user's queue of similar gangs of one shape, and a *candidate* is a
 pending gang with its lane. `shape.request` is what each replica needs. A `size` is a number of replicas. `models` lists
-the GPU models for which the tenant has enough quota, or is None if any model will do.
+the GPU models for which the tenant has enough quota, or is None if any model will do. *Work units* estimate CPU time,
+and limit how long a cycle runs.
 """
 
 from __future__ import annotations

@@ -18,7 +18,8 @@ a gang behind a five-day job waited a quarter longer. A gang whose run has a `ti
 guests, because waiting for one could fail that run.
 
 The waiting gang is the guest's *host*. For a gang that is held back, `gang_admission` calls `GuestRules.hosts` to find
-the reservations in its way, and then `terms` to decide.
+the reservations in its way, and then `terms` to decide. A *blocker* is a running attempt that must end before the host
+can start, and a `Window` says how long a guest may be expected to take.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class GuestRules:
         return window
 
     def _window_of(self, host: Reservation) -> Window:
-        every, original = blockers_of(self._state, host)
+        every, original = blockers_of(self._state, host)  # `original` omits guests and later starts.
         # A guest that cannot be stopped is measured against the original blockers, to keep the starvation bound.
         unstoppable_ms = min(original.left_ms, original.age_ms // AGE_DIVISOR)
         if self._has_time_limit(host):

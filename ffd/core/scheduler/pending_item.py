@@ -1,4 +1,4 @@
-"""Describe a pending task instance (item) for `ffd why`.
+"""Describe a pending item for `ffd why`, and format the names, requests and durations in the scheduler's messages.
 
 `Visibility` keeps the descriptions from naming workflows and tenants that the user has no permission to see.
 """

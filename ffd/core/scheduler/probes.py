@@ -1,10 +1,13 @@
 """Start gangs out of turn, to find out whether early errors are the fault of a program or of the cluster.
 
-* The queue tends to give a GPU one batch of similar runs after another, whether the GPU or the batch is broken. So
-  after a streak of errors, one gang of a different run goes first (`request_probe`).
-* During an outage with `pace_outages`, each user starts one such *probe* every five minutes, preferably on a node that
-  has had no error. The newest run goes first, because it may have a fix. Recovering gangs and `finally` tasks are
-  exempt, and only users without errors preempt.
+An *early error* is a failure soon after the start. A *streak* is a series of them on one GPU or node, and in an
+*outage* they hit several users and nodes (see `cluster.streaks`). A *probe* is a gang that starts out of turn:
+
+* Similar runs follow each other in the queue, so a streak does not show whether the GPU or the runs are broken. After
+  a streak, one gang of a different run therefore goes first (`request_probe`).
+* During an outage with `pace_outages` (`state.is_paced`), each user starts one probe every five minutes, preferably on
+  a node that has had no error. The newest run goes first, because it may have a fix. Recovering gangs and `finally`
+  tasks are exempt from this limit, and only users without errors preempt.
 
 After a streak, the probe is a run whose user and name have not failed on that hardware, or else a run of the user with
 the fewest errors. It never overtakes a run that could preempt it, or a run of the same user that has a `timeout` or
@@ -13,9 +16,9 @@ runs always run in order, so the later one may rely on the files of the earlier 
 
 A probe respects quotas and all reservations. The other gangs keep their places in the queue.
 
-An *early error* is a failure soon after the start, and a *streak* is a series of them (see `cluster.streaks`). Handlers
-choose a probe's run with `request_probe`. The scheduling cycle then calls `Probes.next` before it tries the queue. A
-*lane* is one user's queue of similar gangs, a *shape* is their resource request, and a lower `entry` goes first.
+Handlers choose a probe's run with `request_probe`. The scheduling cycle then calls `Probes.next` before it tries the
+queue. A *lane* is one user's queue of similar gangs, a *shape* is their resource request, and a lower `entry` goes
+first.
 """
 
 from __future__ import annotations
@@ -95,7 +98,10 @@ def _runs_that_may_overtake(state: State, waiting: Sequence[WaitingRun]) -> list
 
 
 def _first_exclusive_runs(state: State) -> dict[_Group, Entry]:
-    """For each user's similar gangs in a project, find her first gang there that fits now, but never beside them."""
+    """Find the gang that each group may not overtake, because the two could never run at the same time.
+
+    It is the first such gang of the same user and project. Only gangs that fit now are considered.
+    """
     shapes = state.ready_queue.shapes.values()
     fits_now = {each: find_places(state.capacity, each.request, each.gang, each.sizes()[-1]) for each in shapes}
     waiting = waiting_runs(state, [lane for lane in state.ready_queue.lanes.values() if fits_now[lane.kind.shape]])
@@ -162,12 +168,12 @@ class Probes:
         waiting = sorted(waiting_runs(state, lanes), key=lambda run: (-run[0].row.priority, -run[0].row.id, run[2]))
         for _, lane, entry in waiting:
             owner = self._owner_with_turn(entry)
-            if owner is not None and lane.kind.shape.owner is None:
+            if owner is not None and lane.kind.shape.owner is None:  # A shape with an owner is a recovering gang's.
                 first.setdefault((owner, lane), Candidate((), entry[ENTRY_RANK], entry, 0, lane))
         self._untried = [(owner, candidate) for (owner, _), candidate in reversed(first.items())]
 
     def _owner_with_turn(self, entry: Entry) -> _Owner | None:
-        """Return the user or the run whose one start a gang may use, or None if the gang must wait."""
+        """Return the user or run for which a gang would count as the one probe, or None if it may not be a probe."""
         streaks = self._state.streaks
         live = self._state.workflows[entry[ENTRY_WORKFLOW]]
         if not self._state.is_paced:

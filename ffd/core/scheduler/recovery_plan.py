@@ -12,6 +12,9 @@ with the same GPU model and, if the gang requires a topology, in the same domain
 
 The plan is renewed whenever capacity changes, so the gang gets the first node that becomes free. The plan only keeps
 other gangs away. The gang itself starts wherever the normal placement finds room.
+
+`survivors` names the former nodes of all recovering gangs. `vectors` says by node index how many replicas fit now
+(`fit_counts`) and on the empty node (`capacity`). `missing` has the number of replicas of each node to replace.
 """
 
 from __future__ import annotations
@@ -176,6 +179,7 @@ def _plan_roles(state: State, gang: _RecoveringGang, survivors: Container[str]) 
         )
 
     def take(name: str, request: Resources, count: int) -> bool:
+        """Hold room on a node for `count` replicas, and return whether they fit there."""
         is_host = name in capacity.nodes and is_allowed(capacity.nodes[name], request, count)
         places = places_on_same_nodes(capacity, (Place(name),) * count, request) if is_host else None
         if places is not None:
@@ -359,6 +363,7 @@ def _nodes_to_avoid(state: State, gang: _RecoveringGang) -> tuple[str, ...]:
         and (mark.quarantine == "probation" or any(not gpu.until_at_ms for gpu in mark.gpus.values()))
     ]
     listed = listed_nodes(state, gang.task, gang.item, state.now_ms)
+    # Avoid as many as possible. A node on probation, or with such a GPU, has just come back from quarantine.
     for nodes in ({*blamed, *failed, *on_probation}, {*blamed, *failed}, {*blamed}):
         if nodes and can_run_without(state, gang.task, [*listed, *sorted(nodes)]):
             return tuple(sorted(nodes))

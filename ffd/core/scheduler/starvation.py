@@ -566,7 +566,7 @@ def _release_overridden_holds(
             continue
         if is_due_soon(state, hold.reservation):
             release_hold(state, held_lane)
-        else:  # The gang counts as an original blocker.
+        else:  # Keep the hold, and count the new gang among those that blocked it from the start (see `blockers`).
             state.ready_queue.holds[held_lane] = hold._replace(
                 reservation=hold.reservation._replace(blocked_since_ms=state.now_ms)
             )

@@ -200,7 +200,7 @@ class Entitlement:
         workflow, _task, _item, running = current
         tenant = workflow.tenant
         has_hold = any(lane.kind.shape is self._shape for lane in state.ready_queue.holds)
-        aging_points = state.policy.aging_points_count if has_hold else 0  # A hold protects it against this lead.
+        aging_points = state.policy.aging_points_count if has_hold else 0  # A hold adds this to the gang's priority.
         if priority is not None and tenant is self._tenant and workflow.row.priority > priority + aging_points:
             return False
         usage = amounts_on(state.resources_of(guest, workflow), len(running.places), running.models)

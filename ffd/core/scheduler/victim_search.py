@@ -19,6 +19,10 @@ victims that it had chosen. Choosing among them is a knapsack problem, so only t
 For a gang with unequal roles, the search frees room for one group of equal replicas after another. If that fails in
 every order, it evicts the cheapest candidates until the gang fits, or else the smallest ones and each project's
 largest. It then spares those that it does not need.
+
+A `Victim` is the tuple (rule, cost, priority, admission sequence, attempt ID), so `victim[4]` is its attempt. A *scope*
+is one set of nodes that could hold the gang, and a *pass* is one greedy try in a scope. A `Part` is a group of equal
+replicas with the nodes that it may use.
 """
 
 from __future__ import annotations
@@ -94,7 +98,7 @@ class VictimSearch:
     def run(self) -> Solution | None:
         """Return the cheapest solution that the search finds, or None."""
         solutions: list[Solution] = []
-        retries: deque[tuple[list[Part], list[int], frozenset[AttemptId]]] = deque()
+        retries: deque[tuple[list[Part], list[int], frozenset[AttemptId]]] = deque()  # (scope, nodes, excluded victims)
         examined_count = 0
         simulation, gang = self._simulation, self._simulation.shape.gang
         has_roles = bool(gang.roles) and is_placed_by_role(
@@ -326,6 +330,7 @@ class VictimSearch:
         is_enough = node.fit_count(self._request) >= target
         if not is_enough and len({self._size_of(victim) for victim in candidates}) > 1:
             self._rejected += taken
+        # Undo all evictions after a failure. After a success, spare each victim that the later ones made unnecessary.
         for victim in reversed(taken[:-1] if is_enough else taken):
             self._restore(victim)
             if is_enough and node.fit_count(self._request) < target:
@@ -392,9 +397,11 @@ class VictimSearch:
         return True
 
     def _keep(self, victim: Victim) -> None:
+        """Keep an attempt as a victim: simulate its end without checking its tenant's allowance."""
         self._simulation.end(victim[4])
         self._evicted[victim[4]] = victim
 
     def _restore(self, victim: Victim) -> None:
+        """Spare an attempt by undoing its simulated end."""
         self._simulation.undo(victim[4])
         del self._evicted[victim[4]]

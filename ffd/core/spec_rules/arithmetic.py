@@ -7,6 +7,9 @@ There, it may have no character that starts an expansion or ends the key.
 
 The check reads the compiled script when an attempt starts. It changes neither the script nor its variables, which are
 part of the cache key. It does not follow a value through a shell variable or a command's output.
+
+In a compiled script, each expression is a reference to an environment variable. `_ArithmeticReader` scans up to each
+reference and says how Bash would use it. `arithmetic_error` then checks the variable's value against that use.
 """
 
 from __future__ import annotations

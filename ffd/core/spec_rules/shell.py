@@ -3,7 +3,9 @@
 That context is a position's *place*. It decides how to insert the value of a `${{ }}` expression safely (see
 `script_values`), and which mistakes the compiler reports.
 
-The scanner handles common shell syntax, and ignores anything that it does not recognize.
+The scanner handles common shell syntax, and ignores anything that it does not recognize. `feed` alternates between
+three modes: shell code, a here-document, and the inside of single quotes or a comment. If quoted text goes to another
+shell, as in `sh -c '...'`, an *inner* reader scans that text too.
 """
 
 from __future__ import annotations

@@ -63,7 +63,10 @@ def close_gpu_time(state: PersistentState, row: Workflow) -> None:
 
 
 def note_late_exit(state: PersistentState, e: ev.AttemptEnded, live: LiveWorkflow, task: LiveTask) -> None:
-    """Make a task and its workflow record their last exit when they end, and count the budgets again."""
+    """Note a late exit in its task and workflow, and have the GPU budgets counted again.
+
+    Both then store the time of their last exit when they end. The budgets may include time after the exit.
+    """
     live.row.exited_at_ms = task.row.exited_at_ms = e.exited_at_ms
     state._dirty_workflows[e.attempt.workflow] = live
     state._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = task.row
@@ -99,6 +102,7 @@ def learn_from_outcome(
         _record_duration(state, live, spec, attempt.exited_at_ms - attempt.running_at_ms)
     # A success matters to the failure history only if there are failures that it could clear.
     if not is_success or state.failures.nodes:
+        # A work queue's worker that failed only for values that it passed over says nothing about its hardware.
         is_passed_over = has_only_passed_over(live.tasks[spec.name].items[e.attempt.item].worker, attempt, e.cause)
         state._dirty_meta.update(state.failures.observe(e.attempt, attempt, e.outcome, e.cause, at_ms, is_passed_over))
 

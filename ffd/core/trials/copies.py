@@ -26,7 +26,7 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 def mapped_copies(live: LiveWorkflow, join: str) -> list[SubworkflowCopy]:
     """Return the copies of a sub-workflow that fans out, in order. Any other task has none."""
-    return [copy for copy in live.dag.copies.get(join, ()) if copy.label]
+    return [copy for copy in live.dag.copies.get(join, ()) if copy.label]  # Only a copy in a fan-out has a label.
 
 
 def copy_pages(live: LiveWorkflow, join: str, after: int, limit: int, only_state: str = "") -> list[ItemPage]:
@@ -70,7 +70,7 @@ def copy_state(live: LiveWorkflow, copy: SubworkflowCopy) -> str:
     outcomes = {task.outcome for task in tasks}
     if "cancelled" in outcomes:
         return "cancelled"
-    if "succeeded" in outcomes and "blocked" not in outcomes:
+    if "succeeded" in outcomes and "blocked" not in outcomes:  # A blocked task was skipped because of a failure.
         return "succeeded"
     return "skipped"
 
@@ -117,7 +117,10 @@ def _copy_page(live: LiveWorkflow, copy: SubworkflowCopy, index: int) -> ItemPag
 
 
 def _failed_task(tasks: list[LiveTask]) -> LiveTask | None:
-    """Return the task that makes a copy count as failed. A failure that is allowed counts only if it costs a result."""
+    """Return the task that makes a copy count as failed, or None.
+
+    A failure with `allow_failure` (the outcome "allowed") counts only if that task has outputs, or no task succeeded.
+    """
     has_success = any(task.outcome == "succeeded" for task in tasks)
     for task in tasks:
         if task.outcome == "failed":

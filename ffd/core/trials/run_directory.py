@@ -5,7 +5,7 @@
     the run                               its directory
     works in the submitter's directory    that directory
     has one task with a code snapshot     RUNS/7/main.0.1.work, the copy of the successful attempt's rank 0
-    is a ranked sweep                     that of its best trial
+    is a sweep with a best trial          that of the best trial, by `--minimize` or `--maximize`
     worked in several directories         none
 """
 
@@ -32,7 +32,7 @@ from ffd.core.workflow.live import LiveWorkflow
 def with_directory(run: AwaitedRun, live: LiveWorkflow) -> AwaitedRun:
     """Return `run`, which describes `live`, with its outputs, and its directory or the reason why it has none.
 
-    While the run is awaited, it has no outputs. The other two are predictions, and may both be empty.
+    While the run is awaited, it has no outputs. The directory and the reason are then predictions, and may both be "".
     """
     if run.runs_dir is None:
         directory, reason = "", "the wait began in an older release of ffd"
@@ -47,7 +47,7 @@ def with_directory(run: AwaitedRun, live: LiveWorkflow) -> AwaitedRun:
 
 
 def predict_directory(live: LiveWorkflow) -> tuple[str, str]:
-    """Return what a workflow's definition tells: its directory, or why it will have none, or neither."""
+    """Predict (directory, why there is none) from a workflow's definition. Both are "" if only the run can tell."""
     ranked = live.dag.tasks.get(objective_of(live.row.labels).partition(".")[0])
     tasks = [ranked] if ranked is not None else _programs(live)
     shared = {_shared_directory(live, task) for task in tasks}
@@ -60,6 +60,7 @@ def predict_directory(live: LiveWorkflow) -> tuple[str, str]:
 
 
 def _find_directory(live: LiveWorkflow, runs_dir: str) -> tuple[str, str]:
+    """Return (directory, why there is none) for a run's successful items. One of the two is ""."""
     found = ""
     for task, index in _result_items(live):
         try:

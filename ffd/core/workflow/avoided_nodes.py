@@ -13,9 +13,12 @@ There is only one suspect between one progress and the next, so a broken program
 cluster. Ten minutes of work without the suspect count as progress here, because a second node can break before the next
 checkpoint. `ffd restart` clears the suspicion, and its option `--without` adds to the same list.
 
-A hang whose verdict names a rank (`ffd.core.hangs`) makes no suspect while the gang can use a free node. On a full
-cluster it counts like any failure, so that a verdict neither adds nor removes a wait or a free retry. But the suspect
-is then the node that the gang waited for, if the verdict has one.
+After a hang, `ffd.core.hangs` may name the rank that the others waited for. Its node is *awaited* (`Item.awaited`).
+Such a hang makes no suspect while the gang can use a free node. On a full cluster it counts like any other failure, so
+naming a rank changes neither the waits nor the retries. The suspect is then the awaited node.
+
+In `AvoidedNodes`, `entries` is the list with its expiry times, `failed` has the nodes on which one failure began, and
+`has_swapped` says that there has been a suspect since the last progress.
 """
 
 from __future__ import annotations
@@ -88,9 +91,9 @@ def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause
         return False
     if (progress := item.last_progress) is not None:
         has_only_values = progress.has_done_values and not progress.has_saved and progress.trained_ms < PROGRESS_MS
-        if not has_only_values:  # Otherwise, one good value would get a bad one a day of free retries.
+        if not has_only_values:  # One done value of a work queue must not earn a bad value a day of free retries.
             return True
-    # A gang that has never made progress waits only when it has no hold, so that a broken program fails quickly.
+    # Without progress, the failure uses no retry only if the gang has had more failures than recovery holds.
     failures_count = item.user_failures + item.infra_failures
     has_done_values = item.worker is not None and item.worker.is_durable and item.worker.done_count > 0
     if has_done_values and failures_count > QUICK_FAILURES_COUNT:  # Each value has reset the counts below.
@@ -118,6 +121,7 @@ def avoided_after(
     has_run_long = 0 < attempt.running_at_ms <= attempt.worked_until_ms(now_ms) - PROGRESS_MS
     if avoided.has_swapped and has_run_long and not has_used_suspect:
         has_progressed = True
+    # The suspect is cleared if the gang made progress with it, or failed without it.
     is_forgiven = has_used_suspect if has_progressed else bool(failed) and not has_used_suspect
     if is_forgiven:
         entries = tuple([entry for entry in avoided.entries if entry[0] != avoided.suspect])

@@ -54,6 +54,7 @@ class Vertex:
         producer: The task whose checkpoints give this task its items while both run, or "".
         is_final: Whether this is a `finally` task.
         is_timed: Whether the task can have a timer while it is queued or running.
+        is_staged: Whether the task's definition needs the task wrapper.
         has_expressions: Whether launching the task requires evaluating expressions.
         awaits_all_needs: Whether the task can be skipped only after all its dependencies have ended. This is set if a
             downstream task has a `not-failed` dependency. That dependency rejects a skip caused by a failure, and any

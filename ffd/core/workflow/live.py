@@ -262,7 +262,8 @@ class LiveWorkflow:
         self.fingerprints: dict[str, Any] | None = None  # memoized by `cache.cache_key` and `cache.work_digest`
         # (task name, item) -> the cached result that the ready item reuses if its artifacts turn out to be intact
         self.artifact_checks: dict[tuple[str, int], Any] = {}
-        self.upstream_artifacts: dict[str, Any] = {}  # task name -> `UpstreamArtifacts`, for fan-outs
+        # Two caches: a fan-out's name -> its `UpstreamArtifacts`, and "JOIN results" -> a sub-workflow's results.
+        self.upstream_artifacts: dict[str, Any] = {}
         self.changing_items: dict[tuple[str, int], None] | None = None  # see `artifact_changes`; built on first use
 
     def use_dag(self, dag: Dag) -> None:

@@ -45,8 +45,8 @@ class OutputError(Exception):
 
     Attributes:
         field: The name of the output, or of the exceeded limit.
-        is_warning: Whether the output only has a wrong name or type. Other problems are returned as errors to the SDK
-            caller. The constructor takes this value as `is_slip`.
+        is_warning: Whether the problem gives only a warning, as a wrong name or type does. Other problems are returned
+            as errors to the SDK caller. The constructor takes this value as `is_slip`.
         without_value: The message without the excerpt of the rejected value (`got`), which may be a secret.
     """
 

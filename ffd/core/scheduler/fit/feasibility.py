@@ -5,7 +5,11 @@ changes. See `views.explain.shortfall` for gangs that are feasible but do not fi
 
 The two main entry points are `unschedulable_reason`, which covers budgets, quotas and nodes, and `infeasible_reason`,
 which covers only nodes. Nodes that could be added count too: those of an autoscaler's *node pools*, of a batch system's
-*batch pools*, and the *spare nodes* that have not joined yet.
+*batch pools*, and the *spare nodes* that have not joined yet. `refuse_roles` turns some of these reasons into the
+refusal of a submission.
+
+The checks ignore whether a node is *closed*, which means unschedulable for now, for example by a cordon. The other
+functions explain to `ffd why` what such nodes and faulty GPUs keep a task from doing.
 """
 
 from __future__ import annotations
@@ -97,6 +101,8 @@ def _reason_with_all_nodes(state: State, task: Task) -> str:
 
 def refuse_roles(state: State, spec: Spec, only: Container[str] | None = None) -> Refusal | None:
     """Refuse a workflow with a gang whose roles can never fit. Without any known nodes, accept it.
+
+    On a batch system, check every task against the pools instead.
 
     A task that a `when` can skip is not refused, because a file may have a large and a small variant of it. `only`
     names the tasks to check, if not all of them will run.
@@ -210,6 +216,7 @@ def infeasible_reason_on_open_nodes(state: State, task: Task) -> str:
 
 
 def _cached_reason(state: State, task: Task, key: Hashable, closed: tuple[str, ...]) -> str:
+    """Explain why the task would not fit on the present nodes, emptied and without those in `closed`, or return ""."""
     cache = state.capacity.feasibility_cache
     reason = cache.get(key)
     if reason is None:

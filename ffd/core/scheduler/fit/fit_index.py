@@ -7,7 +7,10 @@ For example, these are the vectors for a request of 2 GPUs per replica on four 8
     histogram    [1, 0, 2, 0, 1]   one node fits no replica, two nodes fit 2, and one node fits 4
 
 The vectors are kept between cycles in an LRU cache in `ClusterCapacity.memo`. A lookup recomputes only the nodes that
-have changed since the previous lookup.
+have changed since the previous lookup. Callers use `fit_index_of(capacity).vectors(request, models)`.
+
+`models` restricts the nodes. It is a tuple of GPU models, a set of node *kinds* (classes of equal nodes, by index), or
+None for all nodes. A *level* of the topology, such as racks, divides the nodes into *domains*.
 """
 
 from __future__ import annotations

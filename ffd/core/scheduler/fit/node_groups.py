@@ -13,7 +13,7 @@ An elastic gang uses the tier of its minimum size. For gang roles, see `role_sco
 With `rdma: true`, every group is also divided by `Node.rdma_network`. A node that names none belongs to each part.
 
 A *kind* is a class of equal nodes, and a *variant* is a class of equal GPUs. A `Choice` names one group, either by its
-GPU models or by its kinds.
+GPU models or by its kinds. A *model* is a family such as A100, and a *product* is the full name that the node reports.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class NodeGroups:
         return len({self._nodes[kind].rdma_network for kind in kinds} - {""}) < 2
 
     def accepted(self, request: Resources, models: Models) -> list[Choice]:
-        """Return the nodes for each GPU name in the request, in its order, within the `models` that quotas allow."""
+        """Return one group for each GPU name in the request, in its order, within the `models` that quotas allow."""
         if not request.gpu_types or not request.has_gpus:
             return [models]
         if not self._has_products:
@@ -90,9 +90,8 @@ class NodeGroups:
             variants = _split(scopes, lambda kind: self.variants[kind])
             known = [kinds for kinds in variants if self.is_known[kinds[0]]]
             tiers = [known, variants, _split(scopes, lambda kind: (self._nodes[kind].gpu_type,)), scopes]
-        whole = (
-            {} if request.gpu_types else {tuple(scopes[0]): models}
-        )  # This shares the fit vectors of a single replica.
+        # Name the group of all allowed nodes by `models`, so that it shares the fit vectors of a single replica.
+        whole = {} if request.gpu_types else {tuple(scopes[0]): models}
         choices: list[list[Choice]] = []
         for tier in tiers:
             groups = [part for kinds in tier for part in (self._by_network(kinds) if request.rdma else [kinds])]

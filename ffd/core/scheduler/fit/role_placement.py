@@ -11,8 +11,9 @@ n1, so the server finds no room. On the second try, the server takes n1 and the 
 
 The amount of work is limited, so a failure proves that the gang does not fit only if `is_conclusive` is set.
 
-`find_places` calls `RolePlacement.find` if `is_placed_by_role` says so. A gang's *mixing* is the number of its roles
-that may get unequal GPUs, and `TOGETHER` is the strictest value (see `role_scopes`).
+`find_places` calls `RolePlacement.find` if `is_placed_by_role` says so. A *scope* is one set of nodes, with a `Part`
+for each group: its size and the nodes that it may use. A gang's *mixing* is how many of its roles may get unequal GPUs.
+`TOGETHER` (-1) is stricter than 0: roles with the same model must also match each other (see `role_scopes`).
 """
 
 from __future__ import annotations
@@ -76,6 +77,7 @@ class RolePlacement:
         return None
 
     def _pack_greedily(self, parts: list[Part], topology: str) -> Packing | None:
+        """Try methods 1 and 2 of the module's list in one scope."""
         order = list(range(len(parts)))
         for _ in parts:
             packing: Packing = [{} for _ in parts]
@@ -100,7 +102,7 @@ class RolePlacement:
             nodes = in_rank_order(part.vectors, [(index, len(places)) for index, places in by_node.items()])
             by_rank.update(zip(group.ranks, (place for index, _ in nodes for place in by_node[index]), strict=True))
         places = tuple([by_rank[rank] for rank in range(len(by_rank))])
-        # Beside other workloads, whose GPUs are unknown, whether shared GPUs fit can depend on the order of the check.
+        # Check fractions of GPUs again in rank order. Beside workloads outside ffd, the order can decide if they fit.
         is_uncertain = any(is_shared(group.request) for group in scopes.groups)
         return None if is_uncertain and self._capacity.placement_error(places, self._request) else places
 
@@ -166,6 +168,7 @@ def _search_mixing(
 
 
 def _least_mixing(capacity: ClusterCapacity, gang: Gang) -> int:
+    """Return the first mixing to try: `TOGETHER` if several roles could get unequal GPUs, and otherwise 0."""
     has_choice = (
         sum(role.resources.has_gpus for role in gang.roles) > 1 and not fit_index_of(capacity).groups.is_uniform
     )

@@ -12,6 +12,8 @@ The *fixed* nodes, which belong to no pool, are used in two cases:
 
 * A role without GPUs would otherwise get GPU nodes of its own, and fits on fixed nodes without GPUs.
 * Neither the pools nor the fixed nodes could hold the gang alone.
+
+`layout_on` returns the parts. `with_all_nodes` builds the largest possible cluster, for `feasibility`.
 """
 
 from __future__ import annotations
@@ -82,14 +84,15 @@ def _best_layout(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gan
     if not usable or (gang.topology_with and gang.topology_required):
         return None
     offered = [(pool, min(gang.replicas, pool.max_nodes_count)) for pool in usable]
-    layout = _layout_beside(capacity, offered, [], gang)
+    layout = _layout_beside(capacity, offered, [], gang)  # First use the pools alone.
     if layout is not None and not any(_has_gpus(part.fit.pool) and not part.total.has_gpus for part in layout.parts):
         return layout
     pooled = {member.index for pool in capacity.pools for member in members(capacity, pool)}
     fixed = [each.node for each in capacity.order if each.index not in pooled and not each.is_closed]
-    if layout is None:
+    if layout is None:  # The pools alone are too small.
         needs_pools = find_places(_cluster_of(capacity, fixed), request, gang, gang.replicas) is None
         return _layout_beside(capacity, offered, fixed, gang) if needs_pools else None
+    # A part without GPUs got a GPU node. Try again with only the GPU nodes whose GPUs the gang uses.
     needed = Counter[str]()  # by pool: the nodes whose GPUs the gang uses
     for part in layout.parts:
         needed[part.fit.pool.name] += part.fit.parts_count if part.total.has_gpus else 0

@@ -18,6 +18,10 @@ lowest with which the gang fits on the empty cluster:
     TOGETHER   Roles get equal GPUs if they have the same model or the same request.
     0          Each role gets GPUs that are as equal as they would be for a gang of its size.
     n          Up to n roles get less equal GPUs, to leave room for the others.
+
+A *group* is the replicas with equal requests. `Scopes` first lists each group's *options*, which are sets of nodes
+with one kind of GPU where possible. `Scopes.of` combines one option per group, and splits each combination by RDMA
+network and then by domain. GPU amounts are in thousandths (`millis`).
 """
 
 from __future__ import annotations
@@ -112,6 +116,7 @@ class Scopes:
         self._capacity, self._gang, self._domains, self._models = capacity, gang, domains, models
         self._mixing, self._is_future = mixing, is_future
         self._free = free_amounts(capacity)
+        # A row for each group, with the totals of `needs_of`. Column 0 has the GPUs.
         self._needs = np.array([needs_of(group.request) for group in self.groups], float)
         self._needs *= np.array([[len(group.ranks)] for group in self.groups])
         self._options = [self._options_of(group) for group in self.groups]
@@ -146,12 +151,14 @@ class Scopes:
         return [ModelLimits(dict(millis)) for millis in found], is_spread
 
     def _counts(self, vectors: FitVectors) -> Ints:
+        """Return how many replicas fit on each node now or, with `is_future`, when it is empty."""
         vectors.sync()
         return vectors.capacity if self._is_future else vectors.fit_counts
 
     # ------------------------------------------------------------------------------------------------------- GPU models
 
     def _options_of(self, group: ReplicaGroup) -> list[_Option]:
+        """List the sets of nodes with room for a group, best first. A mixing above 0 adds those with unequal GPUs."""
         request, size, finder = group.request, len(group.ranks), fit_index_of(self._capacity)
         models = self._models if request.gpu_count else None
         if isinstance(models, ModelLimits):
@@ -244,7 +251,7 @@ class Scopes:
         enough = np.all([count >= len(group.ranks) for count, group in zip(counts, self.groups, strict=True)], axis=0)
         if level is not None and self._domains:
             enough &= np.array([name in self._domains for name in level.names], bool)
-        # The groups that can use only some set of nodes must fit on that set together.
+        # For each group's nodes, and for all nodes: the groups that are confined to them must fit there together.
         for nodes in (*hosts, np.any(hosts, axis=0)) if not self._is_future and enough.any() else ():
             confined = [k for k, mask in enumerate(hosts) if not (mask & ~nodes).any()]
             for column, total in enumerate(self._needs[confined].sum(axis=0).tolist()) if len(confined) > 1 else ():

@@ -70,6 +70,7 @@ class PackingSearch:
         needs = np.hstack([np.eye(len(parts)), np.array([needs_of(request) for request in self._requests], float)])
 
         def steps(position: int, left: Pattern, partial: tuple[bool, ...]) -> Iterator[Step]:
+            """List the ways to use the node at `position`, best first, or none if the `left` replicas cannot fit."""
             if position == len(indices) or (np.array(left) @ needs > later[position]).any():
                 return iter(())
             index = int(indices[position])
@@ -82,7 +83,7 @@ class PackingSearch:
             return iter(sorted(found, key=lambda step: -sum([n * w for n, w in zip(step[0], worth, strict=True)])))
 
         sizes, nothing = tuple([part.size for part in parts]), (False,) * len(parts)
-        stack = [(sizes, steps(0, sizes, nothing))]
+        stack = [(sizes, steps(0, sizes, nothing))]  # for each node so far: (replicas left, untried steps)
         path: list[Step] = []
         seen: set[Hashable] = set()  # membership tests only
         while stack and not self.has_given_up:
@@ -104,7 +105,10 @@ class PackingSearch:
     def _steps(
         self, patterns: dict[Pattern, Shares], left: Pattern, partial: tuple[bool, ...], full: list[int] | None
     ) -> list[Step]:
-        """List the ways to use one node. For a compact gang, `full` says how many replicas of each group fill it."""
+        """List the ways to use one node. For a compact gang, `full` says how many replicas of each group fill it.
+
+        Each group of a compact gang may fill only one node partly. `partial` says which groups have already done so.
+        """
         steps: dict[Pattern, Step] = {}
         for pattern, shares in patterns.items():
             most = tuple(map(min, pattern, left, strict=False))
@@ -169,7 +173,7 @@ class PackingSearch:
                     node.allocate(place, request)
                     self._fill(node, limits, depth, _with(counts, group, more), (*shares, (group, index)), found, seen)
                     node.release(place, request)
-        elif not any(limits[later] for later in self._order[depth + 1 :]):
+        elif not any(limits[later] for later in self._order[depth + 1 :]):  # The last group takes all the room.
             found.setdefault(_with(counts, group, room), shares)
         else:
             places = assign(node, request, room) if room else ()

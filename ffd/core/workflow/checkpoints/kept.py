@@ -13,8 +13,8 @@ after training has rolled back to step 10 and saved step 20 again:
     3          checkpoint-20   running
 
 A *numbering* is a series of checkpoint names, and a new one begins if a resumed program counts its saves from 0 again.
-With `matrix`, each position has several items. `ranking` decides what is released. See also
-docs/decisions/0035-checkpoint-readers.md.
+A checkpoint has a `skip_reason` if it was superseded or could not be kept. With `matrix`, each position has several
+items. `ranking` decides what is released. See also docs/decisions/0035-checkpoint-readers.md.
 """
 
 from __future__ import annotations

@@ -15,6 +15,10 @@ Suppose that a later task exports the checkpoint with the highest score:
 To *evict* a checkpoint means that the task wrapper deletes its links for lack of space. A spare checkpoint keeps its
 score. Any other is skipped, and the run gets a doubt. If a later task can choose any checkpoint, only the superseded
 ones are spare. With `checkpoint.keep`, the scored checkpoints that are not winners are released at once.
+
+In the producer's settings, `keeps_all` means that a later task reads some checkpoint, and `chosen_by` has the rankings
+by which it picks. A *table* is (number of winners, positions from best to worst) for one ranking and one reader. A
+superseded checkpoint has a `skip_reason`.
 """
 
 from __future__ import annotations

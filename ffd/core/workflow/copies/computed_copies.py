@@ -11,6 +11,9 @@ Decision record 33 in docs/decisions has the reasons.
 A *copy* is the set of tasks that a sub-workflow gets for one list element. Their names share a *prefix*, such as
 `trial_0__`. The *join task*, here `trial`, waits for all copies. *Expansions* map each join task to the values of its
 copies.
+
+`run_dag` and `grown_dag` work in two steps. `_with_copies` adds the copies to a definition that still has its
+templates, and `_build` makes the graph of that definition without the templates.
 """
 
 from __future__ import annotations

@@ -87,11 +87,12 @@ class PathClaims:
             for other in self._holders_of(location, ignored):
                 if other.workflow == claim.workflow and (claim.is_alias or other.is_alias):
                     continue
-                is_exclusive = claim.use == "writes" and not claim.content
+                is_exclusive = claim.use == "writes" and not claim.content  # No group may share the path.
                 if is_exclusive or (claim.use, claim.content) != (other.use, other.content):
                     return _conflict_message(claim, other)
                 if "$" not in location:  # without aliases, all holders agree
                     break
+            # Check the claims of other workflows on the paths inside this one and above it.
             for nested in (f"{location}/", *_parents(location)) if claim.use != "files" else ():
                 for other in self._holders_of(nested, ignored):
                     if other.workflow != claim.workflow and other.use != "files" and "writes" in (claim.use, other.use):

@@ -14,7 +14,8 @@ For a repeat that changes only `lr`:
     /data/${{ tasks.plan.outputs.name }}                     to the same place, because an unknown value counts as equal
     out                                                      to the same place only if both run in one directory
 
-Paths are compared as text, so a symbolic link or a second mount can hide a collision.
+Paths are compared as text, so a symbolic link or a second mount can hide a collision. An `_Evaluator` computes the
+paths of one item. `planned_inputs` and `snapshot_checkpoints` use it to predict other paths in the same way.
 """
 
 from __future__ import annotations
@@ -157,6 +158,7 @@ def collisions(run: str, old: list[WrittenPath], new: list[WrittenPath]) -> list
 
     `run` is the handle of the run that writes `old`.
     """
+    # Compare the items' places if both runs know their items. Otherwise, compare the patterns.
     by_item = _Taken()
     by_pattern = _Taken()
     without_items = _Taken()
@@ -227,7 +229,10 @@ def planned_inputs(dag: Dag, row: Workflow, after: str) -> Iterator[tuple[str, s
 def _evaluators(
     dag: Dag, row: Workflow, names_of: Callable[[Task], list[str]], items_count: int, after: str | None = None
 ) -> Iterator[tuple[Task, _Evaluator, list[_Evaluator] | None]]:
-    """Yield each task that has such names, with the evaluators of an unknown item and, if they are known, its items."""
+    """Yield (task, evaluator without an item's values, evaluator of each item) if `names_of(task)` is not empty.
+
+    The last part is None if a task computes the items, or if they exceed `items_count` in total.
+    """
     dag = dag.with_templates()
     run_values = {f"params.{name}": value for name, value in row.params.items()}
     run_values["run.id"] = str(row.id)
@@ -262,7 +267,7 @@ def _written_names(task: Task) -> list[str]:
 
 
 def _checkpoint_names(task: Task) -> list[str]:
-    """Return [""] if the task chooses its checkpoint directory."""
+    """Return [""] if the task chooses its checkpoint directory, which "" stands for among artifact names."""
     checkpoint = task.checkpoint
     if checkpoint is None or not checkpoint.path or checkpoint.is_in_run_dir or checkpoint.is_per_item:
         return []

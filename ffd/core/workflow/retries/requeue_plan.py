@@ -66,7 +66,7 @@ def plan_requeue(live: LiveWorkflow, command: Retry) -> RequeuePlan:
     for name in list(items):
         for reader in _started_readers(live, name):
             if live.tasks[reader].row.state in TERMINAL:
-                items.setdefault(reader, ())
+                items.setdefault(reader, ())  # Reopen the reader for further checkpoints, without rerunning an item.
     waiting = [name for name in live.dag.file_order if name in unstarted and live.tasks[name].row.state in TERMINAL]
     return RequeuePlan(items, tuple(waiting), tuple(warnings[:MAX_WARNINGS_COUNT]))
 

@@ -14,7 +14,8 @@ results if that other task resumes instead of starting over.
 
 A task that failed for lack of an output would fail again, so the successful task that did not set it reruns too.
 
-`ffd retry REF/TASK` applies the same rules, but only to the failure of that task (see `select_tasks`).
+`ffd retry REF/TASK` applies the same rules, but only to the failure of that task (see `select_tasks`). A *continued*
+task (`--continue TASK`) reruns all of its items from their checkpoints, including the successful ones.
 """
 
 from __future__ import annotations
@@ -90,6 +91,7 @@ def plan_retry(live: LiveWorkflow, diff: SpecDiff | None = None, only: Collectio
         raise Refusal(message, code="conflict", hint=hint)
     if diff.dag is live.dag and not diff.changed and not diff.continued and not incomplete:
         return plan
+    # Find the work that the user must agree to lose: what this plan discards, but a plain retry would keep.
     reset_anyway = set(_build_plan(live, unchanged, only).waiting)
     dropped = [name for name in (*plan.waiting, *diff.gone) if name in live.tasks and name not in reset_anyway]
     continued = [name for name, _ in plan.partly if name in diff.continued]
@@ -233,7 +235,11 @@ def loses_checkpoints(live: LiveWorkflow, name: str) -> bool:
 
 
 def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None) -> RetryPlan:
-    """Select the tasks to rerun in a manual retry. The tasks in `diff.changed` always rerun in full."""
+    """Select the tasks to rerun in a manual retry. The tasks in `diff.changed` always rerun in full.
+
+    Start from the unsuccessful and changed tasks (`roots`). Add the producers of their missing or lost inputs, and then
+    all downstream tasks. Finally, divide them into those that start over and those that keep their successful items.
+    """
     dag, changed = diff.dag, diff.changed
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.file_order}
     states.update(dict.fromkeys(diff.continued, "changed"))

@@ -5,6 +5,8 @@ approvals and checkpoints, and the warnings about results that the retry keeps a
 
 `review_retry` is the entry point. A *gate* is a task with `approve`. `Retry.mended` is the updated workflow file, if
 there is one. In a plan, the tasks in `waiting` start over, and those in `partly` rerun only their unsuccessful items.
+A changed task normally starts over. It is *resumed* from its checkpoints with `--keep-checkpoints`, and *continued*
+with `--continue`, which also reruns its successful items.
 """
 
 from __future__ import annotations
@@ -98,6 +100,7 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
         raise Refusal(
             f"{row.handle} has ended, so one item cannot be retried alone", code="conflict", field="item", hint=hint
         )
+    # 1. Find the changed tasks, the gates that must ask again, and the tasks that could resume.
     if command.mended is None:
         diff = SpecDiff(live.dag, row.params, frozenset(), (), row.given)
     else:
@@ -119,6 +122,7 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
     resumable += queues
     changed = changed.union(queues)
 
+    # 2. Plan the retry. A second plan, with `--keep-checkpoints`, shows which tasks that option would let resume.
     def plan_with(resumed: list[str]) -> RetryPlan:
         starting_over = changed.difference(resumed).union(reasked).difference(diff.continued)
         changes = replace(diff, changed=starting_over, resumed=frozenset(resumed))
@@ -131,6 +135,7 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
         resuming_plan = plan_with(resumable)
     not_reset = dict(resuming_plan.partly)  # a task cannot resume if an upstream task reruns
     resumable = [name for name in resumable if name in not_reset]
+    # 3. Find the kept results and checkpoints that may be out of date, and word the warnings and doubts.
     reset, partly = set(plan.waiting), dict(plan.partly)
     edited = [name for name in existing if name not in reset and not has_same_files(live.tasks[name], old, new)]
     edited = [name for name in edited if name not in diff.continued]

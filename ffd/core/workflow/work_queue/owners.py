@@ -14,6 +14,10 @@ Three kinds of rows hold this state, so that taking a value writes a bounded amo
     the task's row     `WorkQueue`: which values the queue has; written once
     each item's row    `Worker`: how far the item is through its own positions
     owner rows         the owners of `ROW_POSITIONS_COUNT` positions each, stored as the task rows `TASK/0`, `TASK/1`...
+
+A worker is *durable* if its done values outlive a failed attempt. It has been through the first `passed_count` of its
+own positions. `interrupted` lists the positions that failed or during which an attempt ended, and the last
+`postponed_count` of them wait for its next attempt.
 """
 
 from __future__ import annotations
