@@ -194,12 +194,14 @@ class Daemon:
         ]
 
     async def _hold_for_export(self, term: LoadedTerm) -> int:
+        """Return the time that retention must treat as the present, so that it keeps runs with unexported events."""
         return await term.export.retention_time_ms() if term.export else self._deps.clock.wall_ms()
 
     def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> TermRunner:
         runner = TermRunner(
             self._deps, lease_guard, poison, self.metrics, self._task_address, self._on_term_start, self._on_term_end
         )
+        # The engine's `obstacle` says why this daemon could not become the leader.
         runner.is_startup = not (self.settled.is_set() or self.engine.obstacle)
         runner.is_first = not self._has_tried_to_lead
         self._has_tried_to_lead = True

@@ -17,6 +17,7 @@ apply:
 * A blob that anyone asks for during the collection is kept. A new reference always starts with such a request.
 
 A *mark* is the start of a digest that is in use, and a *manifest* is a blob that lists the chunks of a larger one.
+Nothing is collected if another database (*store*) uses the same blob store, because its references are unknown.
 """
 
 from __future__ import annotations

@@ -9,7 +9,8 @@ or the runtime is unavailable, but exits if a bug ends several terms in a row ri
 
 With a store that supports a fast takeover, the leader renews its lease more often and starts effects only shortly after
 a renewal (docs/decisions/0022-fast-takeover.md). *Effects* are actions such as launching a task, and the time in which
-they may start is the *effect window*.
+they may start is the *effect window*. A `LeaseGuard` tells the term's components whether they are within it. `Poison`
+outlives the terms, and finds the input that keeps crashing the core among its `suspects`.
 """
 
 from __future__ import annotations

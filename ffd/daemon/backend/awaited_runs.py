@@ -3,6 +3,10 @@
 The core cannot read the store, so `AwaitedRuns` adds each awaited run's state and directory to a submission, a retry or
 a change of `after`. `command_sender` calls it. The retention job calls `keep_needed_files` before it deletes runs, and
 `cancel_stranded` for the runs that are left waiting. `core.handlers.waits.awaited_runs` has the rules of the wait.
+
+A run is *pending* until it succeeds or a user ends the wait, which makes it "released". `row.after_runs` lists a
+workflow's awaited runs, and `row.after` is the last, whose files it can use. `row.awaited` is None once the wait is
+over.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ class AwaitedRuns:
         """Retry a workflow. `row` is its stored row, or None if it is unfinished."""
         if row is None or row.after is None or key_scope(command) in self._term.state.keys:
             return await ask(command)
-        if row.awaited is None:
+        if row.awaited is None:  # The wait is over. Send the awaited run as it was used, and as it is now.
             command = replace(command, after_used=await _check_directory(row.after))
             with suppress(Refusal):
                 latest = await look_up(self._term, row.after.workflow, row.after.handle)

@@ -4,7 +4,8 @@
 memory. So a command that changes a finished workflow must carry that workflow's rows, and a submission, retry or
 restart first passes the checks of users' files (`daemon.checks`).
 
-An *attachment* is a function that builds records, such as an audit entry, to store in the command's commit.
+An *attachment* is a function that builds records, such as an audit entry, to store in the command's commit. A
+workflow's *head* is its own row, without its tasks and items.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class CommandSender:
         self._runs_dir = runs_dir
 
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
-        if isinstance(command, Submit) and command.submitter_env:
+        if isinstance(command, Submit) and command.submitter_env:  # This calls `ask` again without the variables.
             return await self._require_leader().submitter_envs.ask(self.ask, command, attachment)
         if isinstance(command, Retry | Restart | SetTtl | SetTag):
             periods = self._require_leader().cleanup.periods
@@ -97,7 +98,7 @@ class CommandSender:
         try:
             if isinstance(command, Submit):
                 received_ms = self._deps.clock.monotonic_ms()
-                async with batch_order.get() or nullcontext():
+                async with batch_order.get() or nullcontext():  # keeps a batch's submissions in their order
                     attachment = await term.checks.at_submission(command, attachment, received_ms)
                     command = await term.checks.with_checkpoint_aliases(command)
                 answer = await self._submit(term, command, attachment)

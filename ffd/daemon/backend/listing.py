@@ -52,6 +52,7 @@ async def list_unfinished(
 
 
 def _has_part(run: Workflow | Listing, query: ListQuery) -> bool:
+    """Return whether the run's handle, such as `train.3`, contains the query's search text."""
     return not query.contains or query.contains.lower() in f"{run.name}.{run.number}".lower()
 
 

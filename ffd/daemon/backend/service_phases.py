@@ -5,11 +5,13 @@ those in `staging`. The report's fields are its *parts*.
 
     Phase                 The replica says                            The daemon answers
     "service-restarted"   its program has ended, and starts again     once it has stored that, with the log's error
-    "service-silent"      it has reached `ready.lost_after`           whether to end the program, and with its stacks
+    "service-silent"      it has not answered for `ready.lost_after`  whether to end the program, and its stacks
     "service-lost"        the same, and the program cannot restart    whether the attempt is failing for that reason
 
 The error comes from the stored log, like that of a replica that exits. The wrapper sends the lines that it has printed
 before and after the failed run of the program, so that the error of another run is never taken for this one.
+
+`current` is the tuple (workflow, task, item, attempt). The first field of a `StagingState` is the yes or no above.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ A *phase* names what a replica is doing around its program, or what it asks for.
 
     Phase         The daemon                                   The replica may proceed when
     "ready"       records durably that the replica is set up   all replicas are set up, so the attempt is running
-    "listed"      remembers the replica's `parts`              rank 0: all have got this far; it gets their parts
-    "uploaded"    likewise                                     other ranks: rank 0 has exited, or is in the next
-    "finished"    likewise                                     phase, whose parts they get
+    "listed"      remembers the replica's `parts`              see below
+    "uploaded"    likewise                                     see below
+    "finished"    likewise                                     see below
     "saved"       records that a checkpoint was found          always
     "unsaved"     records that a restart loses progress        always
     "leading"     remembers the replica's `parts`              always
@@ -22,9 +22,10 @@ have the program's exit code, and answers whether all programs of the gang have 
 follows. "stored-on-failure" records artifacts. `uploads` has the phases about space in the blob store, and
 `service_phases` those about a service's failures.
 
-The phases "listed", "uploaded" and "finished" store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). With
-gang roles, only the lead role's replicas have artifacts, so they stand for the gang in all phases about artifacts, and
-the first of them for rank 0.
+The phases "listed", "uploaded" and "finished" store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). In
+each, rank 0 proceeds once all ranks have reported it, and gets their parts. The others proceed once rank 0 has exited
+or has reported the next phase, and get its parts. With gang roles, only the lead role's replicas (`writers`) have
+artifacts. They then stand for the gang, and the first of them for rank 0.
 
 The call is a long poll, which a replica repeats until it may proceed. Whatever a failover erases from memory is
 therefore sent again.

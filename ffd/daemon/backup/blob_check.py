@@ -6,7 +6,8 @@ The check looks for objects and compares the sizes of logs. It downloads only ma
 object just after the database was read, so a problem counts only if a second pass finds it too.
 
 The *cold store* holds the logs that were moved off the daemon's disk. A *manifest* lists the chunks of a large blob.
-`check_references` is the entry point for a daemon's stores, and `verify` uses `Check` directly.
+Cold logs are stored under a random ID of the database. `check_references` is the entry point for a daemon's stores,
+and `verify` uses `Check` directly.
 """
 
 from __future__ import annotations
@@ -105,6 +106,7 @@ async def _check_cold_store(check: Check, settings: Settings, blobs: BlobStore) 
 
 
 def _needs_settings(rows: References) -> bool:
+    """Return whether the last daemon may have had settings that put blobs or logs elsewhere than by default."""
     policy = msgspec.json.decode(rows.records[POLICY], type=Policy) if POLICY in rows.records else None
     return policy is None or bool(policy.unknown_until_ms or {"blobs", "cold_logs"} & set(policy.tables))
 

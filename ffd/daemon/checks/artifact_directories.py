@@ -12,6 +12,9 @@ the work or its files differ (`used_versions`), unless someone may still need th
 * The directory overlaps a checkpoint directory of this run, or is nested with another task's artifact.
 * Several items fill the directory and have `cache`, so some of them may not run.
 * The task accepts the doubt `artifact`.
+
+The decision is an `ArtifactDirectory`. Its mode is "keep" if no file may move, and otherwise "alone" or "shared", by
+how many items fill the directory. A `Place` is a path with a `key` that is equal for all tasks that reach that file.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Find the scripts that were edited since a run's tasks made their results, so that a retry does not keep stale
-results.
+"""Find the scripts that were edited after a run's tasks made their results, so that a retry keeps no stale result.
 
 The record of the run's files (`submitted_files`) decides. For a file that it lacks, as in runs of 0.7.0, the
 modification time does. `unnamed_edits` adds the files that no command leads to. `core.workflow.retries.kept_results`
@@ -43,7 +42,7 @@ class _Results(NamedTuple):
     opened_at_ms: int
     first_at_ms: int  # its first success or the start of its work queue; with 0, all its scripts count as edited
     last_at_ms: int
-    is_open_queue: bool
+    is_open_queue: bool  # it has a work queue, and has not succeeded
     is_sbatch: bool
 
 
@@ -118,7 +117,7 @@ def _is_edited(file: SubmittedFile, results: _Results, record: Record) -> bool:
     is_code = file.is_script or file.path.endswith(CODE_SUFFIXES) or os.path.basename(file.path) in MAKEFILES
     if is_code and not results.is_sbatch:
         return True
-    with suppress(OSError):
+    with suppress(OSError):  # Such a file counts as edited unless it last changed while the task ran.
         return not results.opened_at_ms <= Disk("/").changed_ns(file.path) // 1_000_000 <= results.first_at_ms
     return False
 

@@ -7,6 +7,9 @@ an extra entry among a result's versions, which describes its written files or i
 A cached task's versions go to the core with its exit, to be stored with its result. Those of a work queue go to the
 record of the run's files. Any other task is searched only for what it adds to a cached task's directories.
 `write_checks` uses the same searches for the files that a cached task writes.
+
+A *worker* is an item that takes values from a work queue, and it is *durable* if its done values outlive a failure. A
+*later output* is a file that a later task adds to a cached task's input directory, and is no edit (`later_outputs`).
 """
 
 from __future__ import annotations
@@ -142,7 +145,11 @@ class NamedData:
         return report.exit_code == 0 or 0 in attempt.exited.values()  # A gang's last exit may be a stopped service.
 
     async def record(self, reports: list[AnyReport]) -> list[AnyReport]:
-        """Return the reports with their `named_reads`. A path that several attempts name is examined once."""
+        """Return the reports with their `named_reads`. A path that several attempts name is examined once.
+
+        First search the named paths, then the later outputs, and then the written files. After one search has timed
+        out (`is_hung`), skip the rest.
+        """
         searches: dict[_Project, Search] = {}
         found: dict[AttemptId, list[Found]] = {}
         is_hung = False
@@ -283,6 +290,7 @@ class NamedData:
 
         self._later_outputs.watch(live.row.id, report.attempt.task, versions)
         run_started_ns = live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS
+        # Warn of files that predate the run and so may be inputs, but that have no recorded version.
         older = {path for each in found for path, changed_ns in each.untouched.items() if changed_ns < run_started_ns}
         if written.note.data:
             older = set(written.left_out)

@@ -6,8 +6,9 @@ sets PYTHONPATH would lose Python's hook, so each such assignment gets the hook'
 no edit keeps its command.
 
 `submitted_sources` creates an `EditedLaunch` for this. A *key* is a file's path in the store of submitted files. The
-verdict `OLDER` means that the task must get the stored text. *Foreign* code is code that Python does not run.
-Everything here blocks.
+verdict `OLDER` means that the task must get the stored text, `SAME` that the disk has it, and `UNSETTLED` that ffd
+cannot tell who changed the file. *Foreign* code is code that Python does not run. To *supply* a script is to make the
+task run its stored text. The findings go to `launch.submitted`, whose class describes them. Everything here blocks.
 """
 
 from __future__ import annotations

@@ -14,7 +14,10 @@ record's `file_history` keeps the versions that earlier launches got.
 A task starts with its launch, so the check happens there. Only an `sbatch` task waits in another queue afterwards. Its
 launch therefore carries the files, and the Slurm runtime checks them.
 
-`RunChecks` calls `SubmittedFiles.record` at a submission, retry or restart, and `check` before each launch.
+`RunChecks` calls `SubmittedFiles.record` at a submission, retry or restart, and `check` before each launch. The history
+also has the data that the workers of a work queue named, so that a launch can tell if the results mix two versions.
+
+A path *did not answer* (`unread`, `stalled`) if reading it timed out. A `report_only` launch starts nothing.
 """
 
 from __future__ import annotations

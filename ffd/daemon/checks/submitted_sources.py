@@ -10,6 +10,9 @@ the run has had. Before a launch, `prepare` finds the edits. `submitted_files` m
 | Python code or settings                            | Gets the submitted text from the hook         |
 | Another script that the command names              | Runs a hidden copy (`script_copies`)          |
 | A script that such a script names, or a Makefile   | Fails with the cause `input`                  |
+
+The *hook* is code that each Python process of the task loads. A `Submission` is one set of files, whose texts are in
+*packs*. A `TaskView` decides for one task whether a changed file is an edit to hide, or an output of another task.
 """
 
 from __future__ import annotations
@@ -238,6 +241,7 @@ class SubmittedSources:
             earlier_attempt_at_ns=_earlier_attempt_at_ns(live, attempt),
         )
         launch = replace(launch, submitted=submitted)
+        # Skip the comparison if a recent one found no edit, and the command has no shell script and writes no source.
         is_quiet = are_named_unchanged and not run.differing and self._deps.clock.monotonic_ms() < run.compared_until_ms
         if is_quiet and not written_sources(launch, named, lambda path: None) and not any(map(is_shell_script, named)):
             return launch, []
@@ -285,7 +289,7 @@ class SubmittedSources:
         return new_doubt("kept_result", text) if names else None
 
     def note_exit(self, attempt: AttemptId) -> None:
-        """Mark the files that an attempt's command writes again, for the runs that were submitted while it ran."""
+        """Mark the attempt's written source files as outputs once more, for the runs submitted while it ran."""
         run = self._runs.get(attempt.workflow)
         if run and (written := run.written.pop(attempt, None)):
             threading.Thread(target=_mark_all, args=(self._store.path, written), daemon=True).start()

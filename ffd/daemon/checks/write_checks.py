@@ -5,7 +5,8 @@ is stored with the cached result. It also records what the attempt did to the ou
 which this module therefore *watches*. Before a hit, `cached_results` calls `changes` with the stored notes.
 
 `written_files` and `intermediate_files` have the rules. `logged` has the paths that the read recorder saw a task write,
-each with whether the write built on the old content.
+each with whether the write built on the old content. An output is *used up* if a later task of its run deleted or
+updated it, and *taken over* if that task replaced it. Neither need cause a cache miss.
 """
 
 from __future__ import annotations
@@ -78,8 +79,8 @@ class WriteChecks:
         files = WrittenFiles(self._records, live, attempt.task, is_gang=len(running.places) > 1)
         of_others = [name for name, first in self._watched.get(attempt.workflow, {}).items() if first != attempt.task]
         on_disk = Search(Disk(live.row.base_dir or "/"))
-        presumed: set[str] = set()
-        earlier: set[str] = set()
+        presumed: set[str] = set()  # changed in a named directory, but neither named nor seen to be written
+        earlier: set[str] = set()  # changed just before the start, probably by an upstream task
 
         def examine() -> Written:
             written = Written(Note(), [], [])
@@ -110,6 +111,7 @@ class WriteChecks:
         self._watch(attempt.workflow, attempt.task, [written.note])
         if presumed and self._runs_elsewhere(live, attempt.task):  # They may be that run's unfinished files.
             written.note.written = {path: text for path, text in written.note.written.items() if path not in presumed}
+        # Take the files that upstream tasks wrote out of the note. They are inputs.
         inputs = self._upstream_outputs(live, attempt.task, written.note.written, logged)
         if cache is not None and not cache.key:  # With a key, what the run's other tasks write does not count.
             inputs |= {path: text for path, text in written.note.written.items() if path in earlier}

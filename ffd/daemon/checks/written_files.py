@@ -19,6 +19,10 @@ note has a version of each file in it that the workflow was never seen to write.
 
 If such data changes while a task runs, either the task or a person changed it. That counts as an edit. After it has
 happened in two runs, the file is left out with a warning, because the task would otherwise never hit.
+
+`logged` has the paths that the read recorder saw a task write, and `times` has the change times of a directory's files.
+An output is *used up* if a later task of its run deleted or updated it. A *verdict* is "same", "changed", "gone", or
+None for a file that could not be checked. `SeenFile` describes the flags in a record.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ SMALL_FANOUT_COUNT = 50  # Up to so many items, a script may spell out each item
 
 
 class Note(msgspec.Struct, omit_defaults=True):
-    """What a cached result stores under `WRITES_NOTE`. Earlier releases take it for an absent, optional directory."""
+    """What a cached result stores under `WRITES_NOTE`. Earlier releases read it as an optional path, and skip it."""
 
     written: dict[str, str] = {}  # versions by path
     data: dict[str, dict[str, str]] = {}  # the same for the data in each written directory
@@ -87,7 +91,7 @@ class WrittenFiles:
         self._disk = Disk(live.row.base_dir or "/")
         self._cached_record = cache(records.load)
         self._has_artifacts = any(map(live.dag.tasks[task].is_artifact, live.dag.tasks[task].outputs))
-        self.used_up: set[str] = set()  # the outputs whose change `changes` has excused for that reason
+        self.used_up: set[str] = set()  # the used-up outputs that `changes` did not report as overwritten
 
     def _task_key(self, *part: object) -> tuple[object, ...]:
         return self._row.project, self._row.base_dir, self._task, *part
@@ -268,10 +272,11 @@ class WrittenFiles:
         return found
 
     def _rewritten(self, note: Note, wanted: Container[tuple[str, str]]) -> list[str]:
-        """Return the files of a result that the task has since replaced, unless with a `wanted` path and version.
+        """Return the files of a result that another run of the task has since replaced.
 
-        A file such as train.out counts as a log if the result also has artifacts, or a file that later runs left alone.
-        So does a file that is updated in place, such as a database of all runs' scores.
+        A file does not count if its latest path and version are `wanted` by one of the results being checked. If the
+        result has artifacts, or a file that later runs left alone, two more kinds do not count: logs such as train.out,
+        and files that are updated in place, such as a database of all runs' scores.
         """
         task = self._tasks[self._task]
         has_own_files = self._has_artifacts

@@ -14,7 +14,9 @@ While other nodes are heard, being cut off postpones a stop by at most `MAX_UNHE
 
 A hung log directory is an outage too, because a process sends its next report only once its points are stored.
 
-A step is a training step that the program reports. A task is cut off if its messages do not reach the daemon.
+A step is a training step that the program reports. A task is *cut off* if its messages do not reach the daemon, and
+*inherited* if it started under an earlier leader. `current` is the tuple (workflow, task, item, attempt). Returning the
+present time from a lookup makes the timeout start again.
 """
 
 from __future__ import annotations

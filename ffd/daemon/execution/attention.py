@@ -4,7 +4,8 @@
 progress, and `run` looks for stalls every minute.
 
 Each check compares what the daemon sees with what the core has stored, and reports only a difference. A report that a
-failover loses is therefore made again.
+failover loses is therefore made again. A report of None clears a warning. *Points* are metric values with their steps,
+and `current` is the tuple (workflow, task, item, attempt).
 """
 
 from __future__ import annotations

@@ -166,7 +166,7 @@ class Ephemeral:
         liveness = self.liveness(attempt)
         previous = liveness.progress.get(rank, {})
         merged = {**previous, **values}
-        if rank < SERVICE_OFFSET:
+        if rank < SERVICE_OFFSET:  # Callers add this offset to a service's rank. Its reports are not activity.
             liveness.active_at_ms = liveness.progress_at_ms = at_ms
             if merged.get("step") != previous.get("step"):  # A lower step is new too: many programs count per epoch.
                 liveness.stepped_at_ms = at_ms

@@ -1,7 +1,7 @@
 """Build and connect the components that carry out the core's effects during one leader term.
 
 Effects go to the launcher, the timers and the artifact checker. Their results, and what the watcher sees in the
-runtime, return to the core through the inbox.
+runtime, return to the core through the inbox. `Demand` tells a runtime that can add nodes which gangs are pending.
 """
 
 from __future__ import annotations
@@ -87,7 +87,8 @@ class Executor:
             effects.Forget: self._forget,
             effects.Again: lambda effect: inbox.poke(),
         }
-        if deps.lifetime == "maintenance":  # The next daemon's recovery repeats the effects that are dropped here.
+        # A maintenance daemon starts no task and sets no timer. The next daemon's recovery repeats those effects.
+        if deps.lifetime == "maintenance":
             self._effect_handlers[effects.Launch] = self._request_status_only
             self._effect_handlers[effects.SetTimer] = lambda effect: None
             self.demand = None

@@ -11,7 +11,8 @@ without GPUs counts neither as idle nor as busy. The idle time starts again when
 while the attempt starts, stores artifacts or stops. Nothing is stored, so a new leader starts from zero.
 
 `observe` receives each sample. A replica's *streak* is its samples since their last gap. `enforce` runs only with the
-setting `idle_gpus.stop_after_ms`, and the other methods also serve `ffd gpus --idle` and `ffd why`.
+setting `idle_gpus.stop_after_ms`, and the other methods also serve `ffd gpus --idle` and `ffd why`. `current` is the
+tuple (workflow, task, item, attempt).
 """
 
 from __future__ import annotations
@@ -77,6 +78,7 @@ class ReplicaStreak:
         return self._lag_after(self.sample.covered_ms, now_ms) <= MAX_LAG_MS
 
     def _lag_after(self, covered_ms: int, now_ms: float) -> float:
+        """Return how much of the elapsed time the samples leave uncovered, after one more that covers `covered_ms`."""
         return max(0.0, self._lag_ms + now_ms - self._last_at_ms - covered_ms * (1 + DRIFT))
 
 
@@ -152,7 +154,10 @@ class IdleGpus:
         return int(max(0, self._policy.stop_after_ms - idle_ms, self._warning_ms - since_warning_ms))
 
     def _may_stop(self, attempt: AttemptId) -> bool:
-        """Return whether `stop_after_ms` applies. A temporary daemon has it only for a lasting daemon's runs."""
+        """Return whether `stop_after_ms` applies.
+
+        A daemon that a command has started temporarily applies it only to the runs that a permanent daemon left behind.
+        """
         is_exempt = self._deps.lifetime == "temporary" and attempt.workflow not in self._deps.lasting_variables
         return bool(self._policy.stop_after_ms) and not is_exempt
 

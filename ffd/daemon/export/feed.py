@@ -6,6 +6,9 @@ refused for good, which makes delivery at least once and in order.
 
 A *paced* sink, such as that of notices, only collects the events in its *receipts*, which are saved with the cursor. It
 decides itself when to send a message.
+
+Each message has a *key* with its position in the log, the random ID of its cursor (*source*), and a *generation*, which
+a replay changes. The cursor's `origin` is the position at which its generation began.
 """
 
 from __future__ import annotations

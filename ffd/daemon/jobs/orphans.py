@@ -158,7 +158,11 @@ class Orphans:
     # --------------------------------------------------------------------------------------------------- cold logs
 
     async def _remove_cold_logs(self, term: LoadedTerm, shipper: LogShipper, logs: TieredLogs) -> None:
-        """Queue the deletion of orphaned logs, and register the logs whose records a restore has lost."""
+        """Queue the deletion of orphaned logs, and register the logs whose records a restore has lost.
+
+        A workflow is *registered* if it has a `logs/workflow/ID` record. `unregistered` maps the other workflows in the
+        cold store to the time of their last write.
+        """
         list_workflows, database = getattr(logs.cold, "last_writes", None), await logs.database_id()
         unregistered: dict[int, int] = await list_workflows(database) if list_workflows and database else {}
         async for page in _record_pages(term, WORKFLOW):

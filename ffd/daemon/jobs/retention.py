@@ -4,6 +4,10 @@ Only the leader runs this cleanup, which is called a sweep. The first sweep runs
 hourly, or more often if a retention period is shorter than ten hours. A sweep continues until no workflow is due, in
 batches that grow with the backlog, so it keeps up with any submit rate. With an archive, `archiver` moves each batch
 there instead. Deletions come before uploads, so that a full or failing blob store does not prevent them.
+A sweep also deletes the secrets of deleted runs, and files that the database does not know (`orphans`). A *hold*, such
+as an event sink that is behind, delays the time by which workflows count as expired. The record `DELETING` lists the
+batch in progress, so that the next sweep can finish it after a crash.
+
 `ffd rm` lets a workflow expire and requests a sweep, so there is no other way to delete one.
 """
 

@@ -8,7 +8,8 @@ A message carries all the news, and the gaps between messages grow. If a run fai
     runs      1          1          5          15         60         60
 
 Problems, early problems and other news have separate gaps. So neither a success nor a typing mistake, which fails
-within minutes of its submission, delays the news of a long run's crash.
+within minutes of its submission, delays the news of a long run's crash. A `Pace` tracks the gap of one such kind, and a
+`Digest` is the content of one message.
 """
 
 from __future__ import annotations

@@ -2,6 +2,12 @@
 
 Its `export.feed` calls `send` with new events, which only adds news to the users' outboxes (`collector`). The feed then
 calls `send_next`, which writes one message that is due and passes it to the `Transport`.
+
+    The transport raises   The message
+    `Refusal`              is dropped, because it can never be delivered
+    `Postponed`            is tried again later; with its subclass `Rejected`, the sink also shows as failing
+    `Unanswered`           may have arrived, so it is repeated unchanged, and the sink shows as failing
+    `Unavailable`          stays, and the feed connects again
 """
 
 from __future__ import annotations

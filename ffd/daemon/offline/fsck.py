@@ -21,7 +21,7 @@ from ffd.plugins.interfaces.store_snapshots import CheckedStore
 from ffd.plugins.ports import StoryEntry
 
 ENTRIES_COUNT = 500  # event log entries per read
-# These can follow a workflow's end.
+# These can follow a workflow's end, so the replay must load the workflow again.
 RELOADING_EVENTS = (
     ev.WorkflowReopened,
     ev.TtlChanged,
@@ -112,6 +112,7 @@ class Replay:
         self._state.apply(event, at_ms)
 
     async def _forget(self, workflow: int) -> None:
+        """Compare a workflow that is about to leave memory. Defer a mismatch that later events may explain."""
         rows = self._state.rows_of(workflow)
         stored = await self._store.read_workflow(workflow)
         if self._matches(workflow, rows, stored):

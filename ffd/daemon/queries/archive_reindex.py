@@ -2,6 +2,7 @@
 
 Each archive file holds its workflow's listing and the ID of its database, so the index can be rebuilt from the files.
 With `--accept-loss`, a new database takes its predecessor's files, or those of every database if that one is unknown.
+A *pack* is a file with several workflows (see `archive`).
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class Reindexer:
                 self._deps.log.info("indexed the archive again", found_count=self._indexed_count)
 
     async def _index_all(self, owner: str) -> None:
+        """Index the files of `owner`, which is "own" for this database, "all", or another database's ID."""
         databases = None
         if owner == "own":
             databases = await self._ids_of(self._archive.database)
@@ -73,7 +75,11 @@ class Reindexer:
         await self._index(keys, databases)
 
     async def _ids_of(self, database: str) -> set[str]:
-        """Return the IDs in a database's files. Those of earlier versions have none, so they may be another's."""
+        """Return the database IDs that mark a file as belonging to `database`.
+
+        Files from earlier versions have the ID "". Include it unless the cold logs show that several databases have
+        used this blob store.
+        """
         writers = set[str]()
         async for blob in self._deps.blobs.list("logs/"):
             writers.add(blob.key.split("/")[1])

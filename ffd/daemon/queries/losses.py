@@ -83,6 +83,7 @@ class Losses:
         return Loss("expired", final.size) if final.is_expired else Loss("missing", final.size, IN_COLD_STORE)
 
     async def _of_unrecorded(self, attempt: AttemptId, rank: int) -> Loss | None:
+        """Return the loss of a log that has no local file and no recorded size, or None if it may have been empty."""
         records, workflow = self._reader().records, attempt.workflow
         first = await records.get(COMPLETE_FROM)
         is_complete = bool(first and workflow >= int(first))
@@ -96,7 +97,7 @@ class Losses:
             return Loss("expired")
         if getattr(self._files, "was_shipped", False):
             return Loss("missing", 0, NOT_RECORDED if self._has_cold_store else IN_COLD_STORE)
-        if optional.is_apart(self._files):
+        if optional.is_apart(self._files):  # Each head node has a log directory of its own.
             return Loss("missing", 0, ON_OTHER_NODE)
         return Loss("missing", 0, DELETED) if is_complete else None
 

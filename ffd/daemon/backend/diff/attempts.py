@@ -2,6 +2,9 @@
 
 Each cause is reported as only one difference. For example, a task with another number of items is not also said to have
 more attempts.
+
+The `Report` collects differences and what cannot be compared. `RunFacts` come from a run's rows, and an `AttemptLog`
+from its events. The log's `gap` says why it is incomplete, and its `versions` are the code and params that the run had.
 """
 
 from __future__ import annotations
