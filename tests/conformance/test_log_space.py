@@ -84,6 +84,23 @@ def test_a_runaway_run_leaves_half_of_the_volume_to_others(volume: Volume, order
     assert volume.readable_bytes("2/train.0.1") == MIB
 
 
+@pytest.mark.parametrize("name", ["1/train.{}.1", "1/train.0.1/{}"])
+def test_finished_logs_still_count_after_a_restart(volume: Volume, name: str) -> None:
+    for number in range(40):
+        volume.restart(1 << 30)
+        volume.write(name.format(number), MIB)
+        volume.write(name.format(number), MIB)
+    assert VOLUME_BYTES / 4 < volume.used_bytes() <= VOLUME_BYTES / 2 + 40 * MIN_LIMIT_BYTES
+
+
+def test_a_programs_own_log_files_do_not_count(volume: Volume) -> None:
+    for name in ("run/a.log", "a.0.1.work/a.log", "a.0.1/1.work/a.log"):
+        (volume.root / "1" / name).parent.mkdir(parents=True)
+        (volume.root / "1" / name).write_bytes(lines(0, 8 * MIB))
+    volume.write("1/a.0.1", 6 * MIB)
+    assert volume.readable_bytes("1/a.0.1") == 6 * MIB
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_full_disk_does_not_take_what_a_log_has(volume: Volume, restarts: bool) -> None:
     volume.write("1/a", 2 * MIB)

@@ -29,6 +29,7 @@ import re
 import threading
 import time
 from collections import OrderedDict
+from collections.abc import Iterator
 from itertools import islice, pairwise
 
 import anyio.to_thread
@@ -42,7 +43,9 @@ MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5
 CHECKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.
 STEP_BYTES = 16 << 20  # The most that a truncation frees in advance.
 SHARES_COUNT = 4  # A log may use one of this many parts of the space that is left for its run.
-FORGET_RUN_S = 24 * 3600  # A run's logs are no longer counted once none of them has grown for this long.
+FORGET_RUN_S = 24 * 3600  # A run's record is dropped once none of its logs has grown for this long.
+SCAN_STEP_COUNT = 200  # The most entries of a run's directory that one check examines.
+_ATTEMPT_NAME = re.compile(r".+\.\d+\.\d+")  # as in `AttemptId.path`
 BLOCK_BYTES = 4096
 MIN_LIMIT_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
 INDEX_INTERVAL_MS = 1_000  # Minimum interval between entries in a timestamp index.
@@ -70,9 +73,13 @@ class Log(msgspec.Struct):
 
 
 class _RunLogs:
-    """The disk space of one run's logs, without those below `MIN_LIMIT_BYTES`."""
+    """The disk space of one run's logs, without those below `MIN_LIMIT_BYTES`.
 
-    def __init__(self) -> None:
+    The run's `directory` can already have logs, as after a restart of the daemon. `scan` adds them in steps.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self._unscanned = _log_sizes(directory)
         self.total_bytes = 0
         self.grown_at_s = 0.0
         self.sizes: OrderedDict[str, int] = OrderedDict()  # by path, least recently measured first
@@ -81,6 +88,31 @@ class _RunLogs:
         self.total_bytes += used_bytes - self.sizes.pop(path, 0)
         if used_bytes:
             self.sizes[path] = used_bytes
+
+    def scan(self) -> None:
+        for path, used_bytes in islice(self._unscanned, SCAN_STEP_COUNT):
+            if used_bytes > MIN_LIMIT_BYTES:
+                self.record(path, used_bytes)
+
+
+def _log_sizes(directory: str, *, is_attempt: bool = False) -> Iterator[tuple[str, int]]:
+    """Yield the path and disk space of each entry of a run's directory. The space is 0 unless the entry is a log."""
+    try:
+        names = os.listdir(directory)
+    except OSError:
+        return
+    for name in names:
+        path = f"{directory}/{name}"
+        yield path, _used_bytes(path) if name.endswith(".log") else 0
+        if not is_attempt and _ATTEMPT_NAME.fullmatch(name):  # It has the logs of a gang's other ranks.
+            yield from _log_sizes(path, is_attempt=True)
+
+
+def _used_bytes(path: str) -> int:
+    try:
+        return os.stat(path).st_blocks * 512
+    except OSError:
+        return 0
 
 
 class LogSpace:
@@ -126,6 +158,7 @@ class LogSpace:
         """Record the space that a log uses, and return how much it may use now."""
         run = self._run_of(path)
         with self._lock:
+            run.scan()
             run.record(path, used_bytes)
             oldest = [other for other in islice(run.sizes, 2) if other != path]
         for other in oldest:  # A cold store may have taken it.
@@ -140,17 +173,14 @@ class LogSpace:
         name = os.path.relpath(path, self._root).partition("/")[0]
         now_s = time.monotonic()
         with self._lock:
-            run = self._runs[name] = self._runs.pop(name, _RunLogs())
+            run = self._runs[name] = self._runs.pop(name, _RunLogs(f"{self._root}/{name}"))
             run.grown_at_s = now_s
             while now_s - next(iter(self._runs.values())).grown_at_s > FORGET_RUN_S:
                 self._runs.popitem(last=False)
         return run
 
     def _measure(self, run: _RunLogs, path: str) -> None:
-        try:
-            used_bytes = os.stat(path).st_blocks * 512
-        except OSError:
-            used_bytes = 0
+        used_bytes = _used_bytes(path)
         with self._lock:
             run.record(path, used_bytes)
 
