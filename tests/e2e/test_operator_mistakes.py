@@ -8,7 +8,10 @@ import anyio
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.operator_commands import command, configure, echo
+from support.servers.lifecycle import free_ports
+from support.waiting import eventually
 
+import ffd
 from ffd.testing.postgres import new_database, server
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
@@ -79,3 +82,15 @@ def test_dsn_in_the_wrong_setting_is_not_printed(tmp_path: Path, args: tuple[str
 def test_doctor_reports_inconsistent_store_settings(tmp_path: Path, text: str, finding: str) -> None:
     (tmp_path / "ffd.toml").write_text(text)
     assert finding in command(tmp_path, "doctor")[1]
+
+
+def test_doctor_reports_a_failing_sink(tmp_path: Path) -> None:
+    sink = f'{{name = "hook", kind = "webhook", url = "http://127.0.0.1:{free_ports(1)[0]}/"}}'
+    (tmp_path / "ffd.toml").write_text(f"export.sinks = [{sink}]")
+    daemon = RealDaemon(tmp_path / "state", "--config", str(tmp_path / "ffd.toml"))
+    anyio.run(daemon.start)
+    try:
+        ffd.connect(daemon.address).submit({"name": "job", "tasks": {"t": {"run": "true"}}}).wait(check=True)
+        eventually(lambda: "hook is failing: " in command(tmp_path, "doctor", "--address", daemon.address)[1])
+    finally:
+        daemon.stop()

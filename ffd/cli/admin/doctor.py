@@ -42,6 +42,7 @@ from ffd.protocol.address import SOCKET_PATH_BYTES
 if TYPE_CHECKING:
     from ffd.core.pages import DaemonPage
     from ffd.host.config.settings import Settings
+    from ffd.protocol.export_shapes import SinkStatus
 
 OK: Final = "ok"
 WARN: Final = "warn"
@@ -97,6 +98,7 @@ def doctor(session: Session, config: str | None, form: str, runtime: str | None 
     findings.append(_check_daemon(session, daemon_config, has_settings=bool(config)))
     findings += check_nodes(session, daemon_config)
     findings += _check_quotas(session, daemon_config)
+    findings += _check_sinks(session, daemon_config)
     findings += check_schedules(session, daemon_config)
     columns = [
         Column("CHECK", lambda finding: finding.check),
@@ -147,6 +149,22 @@ def _check_quotas(session: Session, config: Config) -> list[Finding]:
     except FfdError:  # `_check_daemon` reports connection errors
         return []
     return [Finding("quotas", WARN, text, "correct the quotas with `ffd quota set`") for text in warnings]
+
+
+def _check_sinks(session: Session, config: Config) -> list[Finding]:
+    """Warn of each event sink whose deliveries fail."""
+
+    async def fetch() -> list[SinkStatus]:
+        async with session.client(config) as client:
+            return await client.sinks()
+
+    try:
+        sinks = run_async(fetch) if embedded.is_listening(config.address.text) else []
+    except FfdError:  # Only an admin may list the sinks, and `_check_daemon` reports connection errors.
+        return []
+    hint = "repair its server or its [[export.sinks]] table; `ffd export ls` shows how far behind it is"
+    failing = [sink for sink in sinks if sink.state == "failing"]
+    return [Finding("sink", WARN, f"{sink.name} is failing: {sink.last_error}", hint) for sink in failing]
 
 
 def _check_paths(settings: Settings) -> list[Finding]:
