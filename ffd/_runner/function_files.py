@@ -14,7 +14,7 @@ import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from ffd._portable.credential_files import is_credential
+from ffd._portable.credential_files import has_credentials, is_credential
 from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd._portable.report_lines import Artifact, Doubt, Record, TaskWarning, split_report
 from ffd._runner.artifacts import ARTIFACT
@@ -77,8 +77,9 @@ class FunctionFiles:
         from ffd._runner.artifacts.store import store_files
 
         setup = self._setup
+        paths = [path for path in paths if not any(map(is_credential, path.split("/")))]
         try:
-            uri = store_files(setup, [path for path in paths if not any(map(is_credential, path.split("/")))])
+            uri = store_files(setup, [path for path in paths if not has_credentials(f"{setup.directory}/{path}")])
         except (FfdError, StagingError, OSError) as error:
             notice(f"cannot store the files that the function did not return, which are deleted with the pod: {error}")
             return []

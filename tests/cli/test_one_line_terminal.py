@@ -30,6 +30,7 @@ def test_trials_get_private_env_files_and_keep_only_those_that_they_change(user,
     files = {
         "src/.env": "KEY=key-42\n",
         "a $b/.env.local": "OTHER=other",
+        "src/prod[1].env": "API_KEY=key-42\n",
         "src/.env.excluded": "",
         "src/.envs/file": "",
         "src/t.sh": TRIAL,
@@ -43,7 +44,7 @@ def test_trials_get_private_env_files_and_keep_only_those_that_they_change(user,
     (user.home / "torchrun").chmod(0o755)
     user.environment["PATH"] = f"{user.home}:{user.environment['PATH']}"
     options = ("--code", "..", "--exclude", ".env.excluded", "--sweep", "s=reads,edits,fails")
-    output = user._ffd("run", "--logs", *options, *command, "t.sh", "{s}", ".env").stdout
+    output = user._ffd("run", "--logs", *options, *command, "t.sh", "{s}", ".env", "prod[1].env").stdout
     assert "reads succeeded" in " ".join(output.split()) and "warning" not in output, output
     assert (tmp_path / "src/.env").read_text() == files["src/.env"]
     state = user.home / "state"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from ffd.cli.running.restored_files import list_restored_files
+from ffd.core.key_variables import is_key
 from ffd.errors import Refusal
 from ffd.sdk.snapshots import archive, tree
 from ffd.sdk.snapshots.tree import IGNORED, Pattern, Tree
@@ -235,6 +237,49 @@ def test_credential_files_are_sent_only_if_included(tmp_path: Path, is_tracked: 
         ordinary.add(".gitignore")
     assert Tree(str(tmp_path)).files.keys() == ordinary
     assert Tree(str(tmp_path), include=[f"/{path}" for path in credentials]).files.keys() == {*ordinary, *credentials}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "key"),
+    [
+        ("conf/prod.env", "LR=1\nexport HF_TOKEN='hf_madeup0123456789'\n", "HF_TOKEN"),
+        ("prod.env", "\ufeffDB_URL=postgres://ana:pw@db/runs\r\n", "DB_URL"),
+        (".npmrc", "//npm.example.com/:_authToken=npm_madeup0123456789\n", "//npm.example.com/:_authToken"),
+        (".npmrc", "_auth = bWFkZXVwOjAxMjM0NTY3\n", "_auth"),
+        (".npmrc", "registry=https://npm.example.com\n_authToken=${A_LONG_NAME_OF_A_TOKEN}\n", ""),
+        ("train.env", "LR=1\nSORT_KEY=timestamp\nAPI_KEY=\nPASSWORD=<yours>\nDB_URL=pg://ana:$PW@db\n", ""),
+    ],
+)
+def test_a_settings_file_is_refused_only_if_it_sets_a_key(tmp_path: Path, name: str, text: str, key: str) -> None:
+    write(tmp_path, name, content=text)
+    for rules in ({"include": [f"/{name}"]}, {"exclude": [f"/{name}"]}):
+        Tree(str(tmp_path), **rules).check(1 << 20)
+    tree = Tree(str(tmp_path))
+    if key:
+        with pytest.raises(Refusal, match=f"{name} sets {key}, and everyone"):
+            tree.check(1 << 20)
+    else:
+        tree.check(1 << 20)
+        assert name in tree.files
+
+
+def test_a_settings_file_has_the_same_keys_as_the_environment(tmp_path: Path) -> None:
+    endings = ("API_KEY", "apikey", "SECRET", "PASSWORD_2", "PASSWD", "PASSPHRASE", "TOKEN", "KEY", "PAT", "PASS")
+    for ending in (*endings, "URL", "URI", "DSN", "PROXY", "ENDPOINT", "TOKENS", "KEY_FILE"):
+        for value in ("x" * 5, "x" * 6, "x" * 15, "x" * 16, "s3://ana:pw@host", "s3://host:9/a@b"):
+            write(tmp_path, "a.env", content=f"MY_{ending}={value}\n")
+            assert bool(Tree(str(tmp_path)).key_files) == is_key(f"MY_{ending}", value), (ending, value)
+
+
+def test_private_keys_are_sent_only_if_included(tmp_path: Path) -> None:
+    pem = "-----BEGIN {0}-----\nbWFkZXVw\n-----END {0}-----\n".format
+    account = json.dumps({"type": "service_account", "private_key": pem("PRIVATE KEY")})
+    keys = {"a.pem": pem("CERTIFICATE") + pem("RSA PRIVATE KEY"), "tls/b.key": pem("PRIVATE KEY"), "sa.json": account}
+    ordinary = {"ca.pem": pem("CERTIFICATE"), "samples.json": json.dumps([account, pem("PRIVATE KEY")])}
+    for name, text in (keys | ordinary).items():
+        write(tmp_path, name, content=text)
+    assert Tree(str(tmp_path)).files.keys() == ordinary.keys()
+    assert Tree(str(tmp_path), include=list(keys)).files.keys() == {*keys, *ordinary}
 
 
 def test_submodule_that_is_not_checked_out_causes_a_warning(tmp_path: Path) -> None:

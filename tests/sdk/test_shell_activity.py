@@ -177,11 +177,12 @@ def test_a_short_ssh_command_counts_once(tmp_path: Path, start) -> None:
 def test_a_shell_keeps_every_file_but_the_credentials(tmp_path: Path, capfd, seed: int, is_home: bool) -> None:
     rng, root = random.Random(seed), tmp_path / "work"
     credentials = [".env", ".env.local", ".netrc", ".git-credentials", ".ssh/id_ed25519", ".aws/sso/cache/a.json"]
+    credentials.append("prod.env")
     ordinary = ["env", "a.env", "netrc", "model.pt", "sub/.gitignore", "sub/.sshrc", "sub/aws/config"]
     planted = {rng.choice(("", "a/", "a/b c/")) + name: name in credentials for name in credentials + ordinary}
     for name, is_credential in planted.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text("MARKED-SECRET" if is_credential else "work")
+        (root / name).write_text("API_KEY=MARKED-SECRET" if is_credential else "work")
     spool = root if is_home else tmp_path
     collect_changes(str(root), 0, str(spool))
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from ffd._portable.checkpoint_dir import INCOMING, REPLACING, CheckpointLink, is_inside
-from ffd._portable.credential_files import is_credential
+from ffd._portable.credential_files import has_credentials, is_credential
 from ffd._runner.shell import FILES
 from ffd.sdk.task_api.lines import notice
 
@@ -86,6 +86,8 @@ def find_changes(root: str, since_ns: int, spool_dir: str) -> Changes:
         depth = next((depth for depth, name in enumerate(parts, 1) if is_credential(name)), 0)
         if depth:
             credentials.add(os.path.join(*parts[:depth]))
+        elif has_credentials(path):
+            credentials.add(os.path.join(*parts))
         else:
             paths.append(path)
     notices = [f"{name!r} is not kept with the shell's files, because it may contain secrets" for name in credentials]

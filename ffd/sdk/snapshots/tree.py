@@ -10,6 +10,8 @@ For each file or directory, the first rule that applies decides:
    `ffd code get` has restored count as tracked.
 5. It is in a checkpoint directory: it is left out, or the program would resume from it. Placeholders such as .gitkeep
    are sent, and so is the code of a directory that has scripts of its own, such as a package `models`.
+6. It is a private key: it is left out.
+7. It sets a key, as `prod.env` may: the tree is refused, because a program may silently run without its other settings.
 
 The workflow file is stored beside the tree (see `archive`), so that editing one task keeps the cached results of
 the others.
@@ -28,7 +30,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-from ffd._portable.credential_files import CREDENTIAL_NAMES, ENV_FILES
+from ffd._portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
 from ffd.errors import Refusal
 from ffd.sdk.snapshots.archive import DOCUMENTS, FILES_COUNT
 
@@ -134,6 +136,7 @@ class Tree:
         files: The size of each file and link, by relative path.
         omissions: The reason for each path that is not sent. The path of a directory ends with a slash.
         outside_links: The target of each link that leaves the tree. `check` refuses these.
+        key_files: The name of a key that each file of rule 7 sets. `check` refuses these too.
         unmatched: The `include` patterns that matched nothing.
         commit: The git commit, followed by "-dirty" if `root` has uncommitted changes. Empty outside a repository.
         is_managed_by_git: Whether `root` is in a repository that does not ignore it as a whole.
@@ -152,6 +155,7 @@ class Tree:
         self.files: dict[str, int] = {}
         self.omissions: dict[str, Omission] = {}
         self.outside_links: dict[str, str] = {}
+        self.key_files: dict[str, str] = {}
         self.unmatched = list(dict.fromkeys(include))
         self._exclude, self._include = [Pattern(text) for text in exclude], [Pattern(text) for text in include]
         self._document = document
@@ -189,6 +193,14 @@ class Tree:
                 f"a symbolic link leads out of the code directory {self.root}: {', '.join(links[:LISTED_COUNT])}{more}",
                 field="code",
                 hint="add the link to `code.exclude` or .gitignore, or replace it with a copy",
+            )
+        if self.key_files:
+            path, key = min(self.key_files.items())
+            raise Refusal(
+                f"{path} sets {key}, and everyone who can read the project can download its code snapshots",
+                field="code",
+                hint="add the file to .gitignore or `code.exclude`, and pass the key as a secret; "
+                f"to send the file anyway, add /{path} to `code.include`",
             )
         check_size(self.files, max_bytes)
         for path in self.files:
@@ -234,12 +246,21 @@ class Tree:
             elif is_link:
                 self._links[path] = os.path.realpath(entry.path)
             elif entry.is_file():
-                self.files[path] = entry.stat().st_size
+                self._add_file(entry, path, is_included=bool(included))
             else:
                 self.omissions[path] = Omission("not a regular file")
         if prefix and not entries:
             self.omissions[prefix] = inherited or _EMPTY
         return below
+
+    def _add_file(self, entry: os.DirEntry[str], path: str, is_included: bool) -> None:
+        """Add a regular file, to which rules 6 and 7 apply unless it matches `include`."""
+        if not is_included and is_private_key(entry.path):
+            self.omissions[path] = Omission("a private key")
+            return
+        if not is_included and (key := key_set_in(entry.path)):
+            self.key_files[path] = key
+        self.files[path] = entry.stat().st_size
 
     def _known_in(self, visit: _Visit, names: set[str]) -> set[str] | None:
         """Return the paths that git does not ignore in a directory with these entries, or None if no rule applies."""

@@ -86,7 +86,10 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
     if sent_code != data_code:  # Code that git ignores belongs to the data.
         shared, exclude, tree = _select_files(job, root, data, sent_code)
     links = {os.path.relpath(path, start): path for path in shared}
-    copies = env_files(tree, start) if is_own else {}
+    copies = {}
+    if is_own:
+        copies = env_files(tree, start)
+        exclude += [f"/{glob.escape(path)}" for path in tree.key_files]
     empty = [
         os.path.relpath(f"{root}/{path}", start)
         for path, reason in sorted(tree.omissions.items(), key=lambda entry: (entry[0].count("/"), entry[0]))

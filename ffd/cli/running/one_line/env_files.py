@@ -13,13 +13,13 @@ from ffd.sdk.snapshots.tree import Tree
 
 
 def env_files(tree: Tree, start: str) -> dict[str, str]:
-    """Find the `.env*` files that were left out of `tree`, the selection of files for the code snapshot.
+    """Find the `.env*` files that were left out of the code snapshot's `tree`, and its other files that set keys.
 
     Map each file's path as seen from `start`, the command's working directory, to its full path. For example, with the
     `start` /project/src, the result could be `{"../.env": "/project/.env"}`.
     """
-    left_out = [path for path, reason in tree.omissions.items() if reason.kind == "env-file" and path.isprintable()]
-    originals = [os.path.join(tree.root, path) for path in sorted(left_out)]
+    left_out = [path for path, reason in tree.omissions.items() if reason.kind == "env-file"]
+    originals = [os.path.join(tree.root, path) for path in sorted((*left_out, *tree.key_files)) if path.isprintable()]
     return {os.path.relpath(path, start): path for path in originals if os.path.isfile(path)}
 
 
