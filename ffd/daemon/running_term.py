@@ -152,7 +152,7 @@ class RunningTerm(LoadedTerm):
         rows: list[tuple[Kind, str, str]] = [
             ("store", "", self.controller.degraded or self._lease_guard.degraded),
             ("state-disk", "", self.launcher.degraded),
-            # The others leave the daemon ready.
+            # Unlike the two above, the following problems do not make the daemon unready.
             *((kind, RUNTIME_DEGRADED, text) for kind, text in by_kind(self.runtime_problems()).items()),
             ("blob-store", "blob store full: ", self.blobs.space.problem),
             ("log-directory", "log directory: ", self.log_directory.problem),
@@ -193,6 +193,7 @@ class RunningTerm(LoadedTerm):
 
     @property
     def has_progressed(self) -> bool:
+        """Whether this term has completed `MIN_PROGRESS_COMMITS` commits."""
         return self.commits.durable >= self._initial_commit + MIN_PROGRESS_COMMITS
 
     def adopted_attempts(self) -> set[AttemptId]:
@@ -263,6 +264,7 @@ class RunningTerm(LoadedTerm):
             await self.controller.hand_over(prepared)
 
     def _dispatch(self, decision: Decision, batch: Batch | None) -> None:
+        """Start the effects of a durable decision, and pass its commit, if any, to the components that follow them."""
         self.executor.perform(decision)
         if batch is not None:
             self.restores.committed(batch)

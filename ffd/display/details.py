@@ -134,7 +134,7 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
 
 
 def last_hang_text(page: ItemPage, shown: Cause | None) -> str:
-    """Return the latest verdict in an item's history, or "" if there is none or the cause `shown` has it."""
+    """Describe an item's latest diagnosed hang, or return "" if there is none or the cause `shown` has it."""
     for attempt in reversed(page.attempts):
         hang = attempt.cause.hang if attempt.cause else None
         if hang is not None and hang.kind != "unknown":

@@ -115,7 +115,7 @@ def exit_description(cause: Cause) -> str:
 
 
 def _with_verdict(hang: Hang, failure: str) -> str:
-    """Join a failure and its verdict. A verdict with evidence comes first, because a table may cut off the rest."""
+    """Join a failure and the diagnosis of its hang. A definite diagnosis comes first, as a table may cut the rest."""
     return f"{failure}; {hang.text}" if hang.kind == "unknown" else f"{hang.text}; then {failure}"
 
 
@@ -243,7 +243,7 @@ def took(started_at_ms: int, ended_at_ms: int, now_ms: int) -> str:
 
 
 def ran_since_ms(page: WorkflowPage | TaskPage) -> int:
-    """Return the time from which TOOK counts, or 0 if nothing has run. An older release's run includes its queue."""
+    """Return when the first attempt started, or 0 if none has. For an older release's run, return its own start."""
     return page.started_at_ms if page.first_attempt_at_ms is None else page.first_attempt_at_ms
 
 

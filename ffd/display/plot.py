@@ -124,6 +124,7 @@ def chart(name: str, curves: Sequence[Labelled], options: Options, note: str = "
 
 
 def _fitted(line: Line, options: Options) -> Line:
+    """Cut a line to the chart's width, and remove the colors and characters that the terminal lacks."""
     fitted, left = [], options.width
     for text, style in line:
         text = terminal.fit(text, left)
@@ -227,7 +228,7 @@ class _Canvas:
         self._first, self._span = first, last - first
         self._cell_width, self._cell_height = (2, 4) if uses_dots else (1, 1)
         self._cells: dict[tuple[int, int], tuple[int, int]] = {}  # (row, column) -> (curve, dots)
-        self._marks: dict[int, int] = {}  # column -> curve
+        self._marks: dict[int, int] = {}  # column -> the curve that has a non-finite value there
 
     def _x(self, step: int) -> int:
         return round((step - self._first) * (self._columns * self._cell_width - 1) / (self._span or 1))

@@ -69,7 +69,7 @@ class Row:
         self.since_at_ms = 0
         self.retry_at_ms = 0
         self.cause: Cause | None = None
-        self.step = 0
+        self.step = 0  # how many of the `PROGRESS_STEPS` have been reported
         self.has_warned = False
         self.announced: tuple[str, ...] = ()  # the NaN warnings, which the end of an attempt repeats
         self.restarts: tuple[str, ...] = ()  # the announced restarts of services, which it repeats too
@@ -145,9 +145,9 @@ class WorkflowTracker:
     def __init__(self, handle: str, tasks: Iterable[TaskPage]) -> None:
         self.handle = handle
         self.state = "accepted"
-        self.verdict = ""
+        self.verdict = ""  # the state in which the workflow will end, once that is known
         self.accepted_at_ms = 0
-        self._began_in = ""  # the commit of the submission or retry, whose response has named its preemptions
+        self._began_in = ""  # the commit of the submission or retry; the user has already seen its preemptions
         self._misses: set[tuple[str, str]] = set()  # the tasks and reasons of the cache misses since then
         self._pages = {page.name: page for page in tasks}
         self.rows = {name: Row(page) for name, page in self._pages.items()}
@@ -239,6 +239,7 @@ class WorkflowTracker:
         return [Change(self.state, detail=event.text)]
 
     def _reopen(self, event: PublicEvent) -> None:
+        """Apply a retry: drop the removed tasks, reset those that start over, and queue the retried items."""
         self.verdict = ""
         for name in event.data.get("removed_tasks") or ():
             row = self._row(name)
@@ -335,6 +336,7 @@ class WorkflowTracker:
         self._add(state, 1)
 
     def _count(self, row: Row, sign: int) -> None:
+        """Add a task's item counts to the workflow's, or subtract them if `sign` is -1."""
         for state, count in row.counts.items():
             self._add(state, sign * count)
 

@@ -136,7 +136,7 @@ class _Log:
         return self._has_dropped and len(self._read) >= READS_COUNT
 
     def claim(self, kind: str, name: str) -> bool:
-        """Return whether to log an access, which is true only once. So the recorder's own accesses do not recurse."""
+        """Return whether to log an access, and note it. This is true only once, so the recorder cannot recurse."""
         if not self._needs(kind, name):
             return False
         self._catch_up()
@@ -414,6 +414,7 @@ class _Recorder:
         return path, self._scope.name_of(path)
 
     def _is_copy(self, name: str) -> bool:
+        """Return whether a name is in the task's unpacked copy of a code snapshot."""
         return bool(self._unpacked_ns) and not name.startswith("/")
 
     def _is_own(self, path: str, name: str, status: os.stat_result) -> bool:
@@ -424,6 +425,7 @@ class _Recorder:
         return status.st_ctime_ns >= self._started_ns and not name.endswith(self._source_suffixes)
 
     def _marker(self, name: str, status: os.stat_result) -> str:
+        """Return `OPTIONAL` for a path that may be node-local or that changed during the task, and otherwise ""."""
         if self._is_copy(name):
             return ""
         may_be_node_local = bool(self._shared_devices) and status.st_dev not in self._shared_devices

@@ -89,7 +89,7 @@ class Reads:
         self._results = SizedCache[tuple[int, int], RunResults](RESULTS_CACHE_BYTES)  # likewise
         self._pages: OrderedDict[int, WorkflowPage] = OrderedDict()
         self._listings: OrderedDict[int, Listing] = OrderedDict()
-        self._loading: dict[int, object] = {}
+        self._loading: dict[int, object] = {}  # the marker of each workflow's latest load, which `drop` revokes
         self._load_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
 
     def invalidate(self, listings: Sequence[Listing]) -> None:
@@ -120,6 +120,7 @@ class Reads:
         await self._commits.wait_readable()
         if workflow in self._state.workflows:
             page = view(self._state)
+            # This is false while the storage is full. The stored rows are then read instead.
             if await self._commits.wait_durable():
                 return page
         else:
@@ -180,7 +181,7 @@ class Reads:
     async def outputs(self, page: WorkflowPage, running: Reports) -> ListedOutputs:
         """Return the outputs that a list shows for a workflow. `running` has the metrics of its active attempts.
 
-        Those of a round that has ended never change, so they are cached.
+        The outputs of a round that has ended never change, so they are cached.
         """
         if (cached := self._outputs.get((page.id, page.round))) is not None:
             return _decode_outputs(cached)
@@ -288,8 +289,8 @@ class Reads:
     async def _load_summaries(self, workflows: Sequence[int]) -> None:
         """Load the stored status summaries of finished workflows into the cache, without loading their tasks.
 
-        Workflows that finished under an older version of ffd have no stored summary and are skipped. So are those
-        that may be one-line jobs with a new description, because only the definition tells whether they have a command.
+        Skip a workflow that finished under an older version of ffd, because it has no stored summary. Also skip one
+        that has a description and may be a one-line job, because only its definition tells whether it has a command.
         """
         uncached = [workflow for workflow in workflows if workflow not in self._pages]
         if not uncached:

@@ -2,6 +2,10 @@
 
 The store has no index by user or by end time, so the leader remembers the recently finished workflows itself. A refresh
 reads the store only for a finished workflow that it has not shown before.
+
+Each run shows the progress of one attempt, the *main* one. While the run is active, that is the attempt with the most
+GPUs among those that report progress. Afterwards, it is the best trial, the attempt that failed the run, or the last
+attempt with metrics.
 """
 
 from __future__ import annotations
@@ -206,6 +210,7 @@ def _largest_holders(state: State, may_read: Callable[[str], bool], by: str, cou
 
 
 def _combined(samples: Sequence[UseSample]) -> UseValues:
+    """Combine the samples of replicas into their mean GPU and CPU use and their highest memory use."""
     gpus = [gpu for sample in samples for gpu in sample.gpus]
     percents = [gpu.percent for gpu in gpus if gpu.percent is not None]
     cpus = [sample.cpu_millis for sample in samples if sample.cpu_millis is not None]

@@ -2,6 +2,9 @@
 
 Unlike those in `telemetry`, these metrics contain names, so each scrape covers only the projects that its caller may
 read (invariant S23). Counters follow the committed events of one leader term. Gauges are computed at scrape time.
+
+`TenantMetrics.committed` passes each event to a handler that counts it, and `snapshot` collects a scrape. A tenant is
+*unfunded* while it has spent a GPU budget. That wait is intended, so it counts neither as queue time nor as a stall.
 """
 
 from __future__ import annotations
@@ -162,6 +165,7 @@ class TenantMetrics:
             and attempt.attempt == row.attempts_before + 1
             and not live.tasks[attempt.task].vertex.producer
         ):
+            # A first attempt has waited since its task opened. A checkpoint reader's items are added later.
             since_ms = row.opened_at_ms
         if since_ms is not None:
             since_ms = max(since_ms, self._budget_wait_end_ms(live, attempt.task, attempt.item))
@@ -277,7 +281,10 @@ class TenantMetrics:
         return [family]
 
     def _stalls_ms(self, live: LiveWorkflow) -> Iterator[int]:
-        """Yield the times since a checkpoint was due, and since the last step, for a workflow's long runs."""
+        """Yield the times since a checkpoint was due, and since the last step, for items that are long runs.
+
+        A long run has a checkpoint, and either several replicas or a retry window.
+        """
         for name, task in live.tasks.items():
             spec = task.vertex.spec
             is_long_run = spec.checkpoint is not None and (spec.gang.replicas > 1 or spec.retry.window_ms)

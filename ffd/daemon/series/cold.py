@@ -41,7 +41,12 @@ FILE_NAME = re.compile(rf"([a-z0-9_]+)(?:-use)?\.(\d+)\.(\d+){re.escape(SUFFIX)}
 
 
 class _Part(NamedTuple):
-    """What the cold store has of a local file: its last segment, and whether the parts that it replaces are gone."""
+    """What the cold store has of a local file.
+
+    Attributes:
+        last: Its last segment, or None if nothing has been shipped.
+        has_replaced: Whether the cold store has dropped the parts from which this file was compacted.
+    """
 
     log: LogKey
     last: Segment | None
@@ -105,7 +110,7 @@ class ShippedSeries(SeriesFiles):
         return LogKey(await self._tiers.database_id(), replace(attempt, task=f"{attempt.task}-metrics"), part)
 
     async def _download(self, log: LogKey) -> bytes:
-        """Return the bytes of a part. Where a segment is missing, the cut lines are separated, which makes a gap."""
+        """Return the bytes of a part. A line break stands for a missing segment, so the curve gets a gap."""
         contents: dict[Segment, Content | None] = {}
 
         async def fetch(segment: Segment) -> None:
@@ -165,7 +170,7 @@ class ShippedSeries(SeriesFiles):
         return True
 
     async def delete_local(self, attempt: AttemptId) -> tuple[AttemptId, int]:
-        """Delete an attempt's file without shipping it. Return the name under which its size is recorded, and that."""
+        """Delete an attempt's file without shipping it. Return the key for its final size, and the size."""
         size = 0
         async with self._lock(attempt):
             with contextlib.suppress(FileNotFoundError):
@@ -195,9 +200,11 @@ class ShippedSeries(SeriesFiles):
         end = last.end if last else 0
 
         def read(start: int) -> bytes | None:
+            """Read one segment of the file, or return None if a compaction has replaced the file."""
             data = read_file(path, start, SEGMENT_BYTES)
             return data if header_of(read_file(path, 0, HEADER_BYTES)) == header else None
 
+        # Less than a segment of new bytes goes to the journal, if it has room.
         if journal and has_replaced:
             start = max(end, journal.end_of(log))
             if (data := await self._logs.disk.run(read, start)) is None:
@@ -206,6 +213,7 @@ class ShippedSeries(SeriesFiles):
                 if data:
                     journal.add(log, _segment(start, data), Content(data))
                 return False
+        # Otherwise, upload segments up to the end of the file, and then drop the parts that it replaces.
         start = last.start if last and last.end - last.start < MIN_SEGMENT_BYTES else end
         while (data := await anyio.to_thread.run_sync(read, start, abandon_on_cancel=True)) is not None:
             if start + len(data) > end:

@@ -10,7 +10,9 @@ Metrics are replaced independently. Otherwise one that a program reports at step
 steps count epochs, would erase the history of all others.
 
 A *writer* is one reporting process, which numbers its batches. A repeated number is skipped, and a missing one becomes
-a *gap* in the curve. `AttemptCurves` assembles the batches of one attempt, and `join` combines attempts.
+a *gap* in the curve. A *source* is a rank with the index of a process, so it outlasts a restart of that process.
+`AttemptCurves` assembles the batches of one attempt, and `join` combines attempts. *Compaction* replaces the batches of
+a file that has grown too large with downsampled ones (`AttemptCurves.compacted`).
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ MIN_CURVE_COUNT = 7  # the points that a compaction keeps of each metric at leas
 class StoredBatch(PointBatch, kw_only=True, omit_defaults=True):
     """A batch as it is stored.
 
-    Only compaction sets the last two fields. It writes one batch per metric.
+    Only compaction sets `gaps` and `skipped_count`. It writes one batch per metric.
 
     Attributes:
         numbers: The last number of each writer whose batches were compacted, or not stored because they did not count.
@@ -163,10 +165,10 @@ class AttemptCurves:
         self.loss = ""
         self.file_state: tuple[int, int] | None = None  # the size and checksum of the file, if there was only one
         self._names_count = names_count
-        self._numbers: ChainMap[str, int] = ChainMap()  # each writer's last batch; the other maps are of earlier runs
+        self._numbers: ChainMap[str, int] = ChainMap()  # each writer's last batch number; `run_after` adds maps
         self._unnumbered: dict[Source, object] = {}  # the contents of each source's previous batch without a number
         self._started: set[Source] = set()  # the sources that have reported a metric
-        self._lost_start: set[Source] = set()
+        self._lost_start: set[Source] = set()  # the sources whose first batches are missing
         self._before_gap: set[str] = set()  # the metrics whose next point follows a gap
         for batch in batches:
             self.add(batch)
@@ -181,7 +183,7 @@ class AttemptCurves:
         return bool(batch.writer) and batch.number > self._numbers.get(batch.writer, -1) + 1
 
     def run_after(self, batch: StoredBatch) -> AttemptCurves:
-        """Return empty curves for the batches that come after these and after `batch`."""
+        """Return empty curves for the batches after `batch`. They inherit the batch numbers, so they skip repeats."""
         run = AttemptCurves((), self._names_count)
         run._numbers.maps.append({**self._numbers, batch.writer: batch.number})
         return run
@@ -274,7 +276,7 @@ def _points(batch: StoredBatch, column: list[Any]) -> tuple[list[int], list[int]
 
 
 def join(attempts: Sequence[dict[str, Curve]], keeps_replaced: bool = False) -> dict[str, Curve]:
-    """Join the curves of consecutive attempts, without modifying them."""
+    """Join the curves of consecutive attempts into new ones. With `keeps_replaced`, a repeated step appears twice."""
     joined: dict[str, Curve] = {}
     for curves in attempts:
         for name, curve in curves.items():

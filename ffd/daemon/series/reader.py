@@ -57,6 +57,7 @@ class Source(NamedTuple):
 
     Attributes:
         template: The fields that all of its series share.
+        origin: The attempt whose cached result it reuses, or None.
         was_killed: Whether the last of `attempts` ended without a chance to send its last points.
         has_exited: Whether the last of `attempts` is known to have run and ended, so that it had a log.
     """
@@ -95,6 +96,7 @@ class SeriesReader:
                     page.warn(f"the cached result of {_ref(source)} is from a workflow that you can no longer read")
             found = []
             for attempt in attempts:
+                # An origin has always run. `attempts` differs from `source.attempts` only for an origin.
                 has_run = attempt == attempts[-1] and (source.has_exited or attempts is not source.attempts)
                 if curves := await self._curves(use_series_of(attempt) if query.use else attempt):
                     found.append(curves)
@@ -167,6 +169,7 @@ class _PageBuilder:
                 curve = smooth(curve, self._query.smoothing)
             if self._query.from_step is not None or self._query.to_step is not None:
                 curve = curve.between(self._query.from_step, self._query.to_step)
+            # A raw curve can continue on the next page. A downsampled one is sent whole or waits for that page.
             start = source.position.point if metric == source.position.metric else 0
             room = (self._left_bytes - fixed_bytes) // POINT_BYTES
             if self._query.raw:
@@ -277,9 +280,8 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
             item = task.items[number]
             if not item.number and item.origin is None:  # quickly passes the items of a large fan-out that have not run
                 continue
-            numbers = attempt_numbers(
-                task, number, task.row.forgotten_count + 1, item.number
-            )  # others had other inputs
+            # The first `forgotten_count` attempts ran with other inputs, so their points are not part of the curve.
+            numbers = attempt_numbers(task, number, task.row.forgotten_count + 1, item.number)
             if query.attempt:
                 numbers = attempt_numbers(task, number, query.attempt, min(query.attempt, item.number))
             if not numbers and item.origin is None:

@@ -7,8 +7,8 @@ A restart repeats the steps since its checkpoint. Only these are compared, becau
     attempt 3    steps 301 to 400, 1.3s each     it stays, although this attempt is no slower than the one before
                  steps 401 to 410, 1.0s each     it ends
 
-The current speed comes from the points as they arrive. Stored points are read once for each comparison, and once after
-a takeover, to find the speed at the attempt's start.
+The current speed comes from the attempt's `MetricWatch`, which sees the points as they arrive. Stored points are read
+once for each comparison, and once after a change of leader, to find the speed at the attempt's start.
 
 `attention` calls `check_soon` when a later attempt reports points, and `run` then makes the comparison. The engine
 calls `with_speeds` for the status of items.
@@ -60,7 +60,7 @@ class _Restart:
 
     earlier_attempt: int = 0
     earlier_times: StepTimes | None = None  # None if no steps remain to be compared
-    has_checked_definition: bool = False  # of the attempt to which an inherited warning refers
+    has_checked_definition: bool = False  # whether the attempt in the warning was checked to have run the same work
 
 
 class SpeedMonitor:
@@ -76,7 +76,7 @@ class SpeedMonitor:
         self._due: dict[AttemptId, None] = {}
         self._has_due = asyncio.Event()
         self._restarts: WeakKeyDictionary[MetricWatch, _Restart] = WeakKeyDictionary()  # They end with the attempts.
-        self._round: list[AttemptId] = []
+        self._round: list[AttemptId] = []  # the attempts that the current pass of `run` checks
         self._round_histories: dict[tuple[int, str], Histories] = {}
 
     async def with_speeds(self, workflow: int, pages: list[ItemPage]) -> list[ItemPage]:
@@ -100,6 +100,7 @@ class SpeedMonitor:
         return current is not None and current[3].admitted_at_ms < self._started_at_ms and not watch.is_restored
 
     async def _restore(self, attempt: AttemptId, watch: MetricWatch) -> None:
+        """Give `watch` the stored points that an earlier leader received, if it lacks them."""
         series = self._deps.series
         if series is None or series.warning or not self._lacks_start(attempt, watch):
             return
@@ -130,6 +131,7 @@ class SpeedMonitor:
             await self._deps.clock.sleep_ms(CHECK_MS)
 
     async def _check(self, attempt: AttemptId) -> None:
+        """Compare an attempt with an earlier one, and begin or end its warning."""
         current = self._state.current(attempt)
         if current is None:
             return
@@ -209,7 +211,7 @@ class SpeedMonitor:
         await self._inbox.report([AttentionChecked(attempt, KIND, warning)])
 
     async def _history(self, attempt: AttemptId) -> Histories:
-        """Read the event log once for all items of a task in this round, because a whole sweep can be restarted."""
+        """Read the event log once for all items of a task in this pass, because a whole sweep can be restarted."""
         key = attempt.workflow, attempt.task
         if key not in self._round_histories:
             items = [each.item for each in self._round if (each.workflow, each.task) == key]

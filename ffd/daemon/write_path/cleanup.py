@@ -1,7 +1,8 @@
 """Decide whether this daemon may delete anything, and track the cleanup steps that fail.
 
-The record `retention/policy` holds what the last daemon with settings said about keeping data. A daemon that does not
-know as much deletes nothing. For example, after a daemon with `audit_ms = "900d"` and an event sink:
+The record `retention/policy` holds the retention periods and storage tables of the last daemon that had a settings
+file. A daemon whose settings could delete data that this policy keeps is in *conflict* with it, and deletes nothing.
+For example, after a daemon with `audit_ms = "900d"` and an event sink:
 
     no settings, as in `ffd run`      deletes nothing
     settings with only `success_ms`   deletes nothing, because the default of `audit_ms` is shorter
@@ -144,7 +145,7 @@ class Cleanup:
 
 
 def policy_settings(deps: Dependencies) -> Settings:
-    """Return the settings that may permit deletion. The tables that a temporary daemon has taken over never do."""
+    """Return the settings that may permit deletion. A temporary daemon's plugin tables do not count."""
     return replace(deps.settings, plugins={}) if deps.lifetime == "temporary" else deps.settings
 
 

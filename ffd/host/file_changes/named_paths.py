@@ -14,6 +14,8 @@ A *tree* is a directory or a glob pattern. There are two separate searches:
 
 * `Search.record` returns the versions of the inputs. It lists a changed path, such as `logs`, only as a whole.
 * `Search.writes` returns the individual output files. It also looks at the paths in the command's scripts and settings.
+
+The *project* is the submit directory or the code snapshot. *Settings* are the user's configuration files, such as YAML.
 """
 
 from __future__ import annotations
@@ -87,7 +89,7 @@ class Command(NamedTuple):
     declared: tuple[str, ...] = ()  # its own artifacts, inline files and checkpoint
     run_started_ns: int = 0  # when the run's first task started, if that was another one
     other_commands: str = ""  # of the run's tasks that have started
-    covered_commands: str = ""  # of those among them whose outputs need no record as its inputs
+    covered_commands: str = ""  # those of `other_commands` whose outputs are not recorded as this command's inputs
     opened: tuple[str, ...] = ()  # the files that its Python processes were seen to read
 
 
@@ -106,13 +108,13 @@ class Writes(NamedTuple):
 
     named: list[str]  # files that it was seen to write, or that it, its scripts or its settings name
     presumed: list[str]  # other changed files in the directories that it names; another task may have written them
-    appended: set[str]
+    appended: set[str]  # files to which it adds, so that they keep their earlier content
     directories: dict[str, dict[str, int]]  # for each named directory with a change, the change times of all its files
     truncated: list[str]  # the keys of `directories` that were too large to list completely
 
 
 def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str]:
-    """Return all that may be a path in a script that starts in `directory`, with the values of the variables `env`."""
+    """Return the words of a script that may be paths. The script starts in `directory`, with the variables `env`."""
     template = Template(script[:COMMAND_CHARS])
     # A value with a quote or an operator would change how the script is split, so it counts as a word of its own.
     plain = {name: value for name, value in env.items() if not _SHELL_SYNTAX.search(value)}

@@ -2,7 +2,7 @@
 ones.
 
 A *version* is a size with a checksum or a time (see `versions`). A `Tree` has one version for a whole directory or glob
-pattern. `compare` returns the verdict for any recorded version.
+pattern. `compare` says whether a path is the "same" as its recorded version, "changed" or "gone".
 
 A file on disk is read again only if its status differs from that of the last read. The status includes the change time
 (ctime), which a program cannot set back as it can the modification time.
@@ -99,7 +99,11 @@ def last_device(path: str) -> int | None:
 
 
 def change_time_ns(status: os.stat_result) -> int:
-    """Return the change time, since `mv` and `rsync` keep the modification time. A new hard link is no change."""
+    """Return when a file or link last changed, or 0 for anything else.
+
+    This is the ctime, because `mv` and `rsync` keep the modification time. A file with several hard links gets its
+    modification time instead, because a new link changes the ctime too.
+    """
     if not (stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)):
         return 0
     return status.st_ctime_ns if status.st_nlink == 1 else status.st_mtime_ns
@@ -176,7 +180,8 @@ Source = Disk | Snapshot
 class Tree:
     """A bounded walk of a directory or a pattern with `*`, without hidden names. `rules` says what else to leave out.
 
-    Of a directory that exceeds the limit, the time counts too, which reveals any added, removed or renamed entry.
+    A directory with more entries than the limit allows is *truncated*. Its own change time is then part of the version,
+    which reveals any added, removed or renamed entry.
     """
 
     def __init__(self, source: Source, name: str, rules: TreeVersion) -> None:

@@ -76,7 +76,7 @@ class _Hook:
         self._journal = settings["journal"][0]
         self._source_suffixes = tuple(settings["source"])
         self._libraries = (f"{sys.prefix}/lib/python", f"{sys.base_prefix}/lib/python")
-        self._noted: set[tuple[str, str]] = set()
+        self._noted: set[tuple[str, str]] = set()  # the verdicts and keys that this process has announced
         self._has_child = False
         self._child_periods_count = 0
 
@@ -105,7 +105,7 @@ class _Hook:
         return self._stored.find(path)
 
     def older_text(self, file: Any) -> bytes | None:
-        """Return the submitted text if the task gets it in place of the disk's, and say so in the log."""
+        """Return the submitted text and say so in the log, or return None if the task gets the file on the disk."""
         try:
             key = self._key(file)
             verdict = self._view.verdict(key, self._own_periods) if key else texts.SAME
@@ -227,6 +227,7 @@ class _Hook:
         self._subprocess_started(program, arguments, None, env)
 
     def _subprocess_started(self, program: Any, arguments: Sequence[Any], cwd: Any, env: Any) -> None:
+        """Refuse an edited script that would run without the hook. Begin a period if the program is not Python."""
         if os.path.basename(os.fsdecode(program)).startswith("python"):
             if not _keeps_hook(os.environ if env is None else env):
                 scripts = [word for word in map(os.fsdecode, arguments[1:]) if not word.startswith("-")]

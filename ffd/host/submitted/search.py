@@ -70,6 +70,7 @@ class Search:
         self._left_bytes = TOTAL_BYTES
         repository = Repository(visit(root))
         self._tracked = repository.tracked
+        # The directories to visit, with their ignore rules. One is likely to have code if its parent has some.
         self._likely = deque([(root, repository.outer_rules)])
         self._unlikely: deque[tuple[str, tuple[IgnoreFile, ...]]] = deque()
         while (pending := self._likely or self._unlikely) and self._left_count > 0:
@@ -77,6 +78,7 @@ class Search:
                 self._visit(*pending.popleft())
 
     def _entries(self, directory: str) -> list[os.DirEntry[str]]:
+        """List a directory. Return nothing for a data set, a Python environment or a daemon's state directory."""
         with os.scandir(visit(directory)) as listing:
             entries = list(islice(listing, SAMPLE_COUNT + 1))
             is_data = len(entries) > SAMPLE_COUNT and not any(each.name.endswith(CODE_SUFFIXES) for each in entries)

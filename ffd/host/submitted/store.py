@@ -42,16 +42,16 @@ class Submission(msgspec.Struct, eq=False, weakref=True):
     read_at_ns: int
     packs: list[str] = []
     since_ms: int = 0  # when its command was accepted
-    is_midway: bool = False  # the run had not ended
+    is_midway: bool = False  # whether the run was unfinished at that time
 
 
 class Entry(msgspec.Struct):
     """The stored files of one run. Later versions must be able to read it.
 
     Attributes:
-        accepted_at_ms: That of the run. It differs if the ID was reused after a crash or a restore.
+        accepted_at_ms: When the run was accepted. This reveals an ID that was reused after a crash or a restore.
         submissions: The oldest first.
-        first_launch_at_ns: When the first task of the current round was launched, or 0. One task alone needs no time.
+        first_launch_at_ns: When the first task of the current round was launched, or 0. A lone task does not set it.
         copies: The hidden copies of scripts in the user's directory.
     """
 
@@ -69,8 +69,8 @@ class SourceStore:
         self._in_memory: WeakSet[Submission] = WeakSet()  # including those whose run does not exist yet
         self._saved: WeakSet[Submission] = WeakSet()  # those of them that last only as long as their run's entry
         self._entries: dict[int, Entry] | None = None  # of all runs, from the first deletion on
-        self._packs: dict[frozenset[tuple[str, Signature]], str] = {}  # by the status of their files
-        self._same: dict[str, Files] = {}  # by pack, the status with which each file had the pack's text
+        self._packs: dict[frozenset[tuple[str, Signature]], str] = {}  # pack names, by their files' signatures
+        self._same: dict[str, Files] = {}  # by pack, the signatures of files known to have the pack's text
 
     def add(self, files: Files, read_at_ns: int) -> Submission:
         """Store the text of `files`. Read only the packs in which a file has changed since an earlier call."""
@@ -152,7 +152,7 @@ class SourceStore:
         self._saved.update(entry.submissions)
 
     def delete(self, workflows: Iterable[int]) -> None:
-        """Delete the entries of runs, and the packs and marks that no other run needs."""
+        """Delete the entries of runs, and the packs and write marks (see `texts`) that no other run needs."""
         if not os.path.isdir(self._entries_dir) or not os.path.isdir(f"{self.path}/{PACKS}"):
             return
         entries = self._all_entries()

@@ -170,7 +170,7 @@ def collect_reads(exited: ReplicaExited, prefix: str) -> ReplicaExited:
 
 
 def collect_journal(exited: ReplicaExited, prefix: str) -> ReplicaExited:
-    """Add what a replica did with edited source files. Call this after `collect_reads`, and expect the same errors."""
+    """Add which edited source files a replica used. Call this after `collect_reads`, which raises the same errors."""
     try:
         return submitted_hook.with_journal(exited, _read(prefix + submitted_hook.SUFFIX, LOG_BYTES))
     except OSError as error:

@@ -12,7 +12,8 @@ Each record is a line of JSON, and `data` is followed by that many bytes. Paths 
     {"kind": "missed", "path": "tmp", "reason": "..."}         could not be read
     {"kind": "end"}                                            or {"kind": "error", "code": ..., "reason": ...}
 
-Only what is inside the `roots` and outside the `hidden` directories is sent. A link in the tree is treated as follows:
+Only what is inside the request's `roots`, such as the working directory, and outside its `hidden` directories is sent.
+A link in the tree is treated as follows:
 
     latest -> step-100           its target is sent too, so it stays a link
     out -> the checkpoint dir    its target is in a root, so it is replaced by a copy

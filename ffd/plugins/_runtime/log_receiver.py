@@ -229,7 +229,7 @@ class LogReceiver:
         await self._insert(log, output_offset, GAP, log.active_at_ms or _now_ms())
 
     async def _insert(self, log: OpenLog, output_offset: int, text: bytes, at_ms: int) -> None:
-        """Add `text` before the output's byte `output_offset`. Save the position first, so that it is not output."""
+        """Add `text` before the output's byte `output_offset`. Save the position first, so `text` never counts."""
         await self._save_position(log, Position(output_offset, log.size_bytes + len(text)))
         await self._append(log, text, at_ms)
 

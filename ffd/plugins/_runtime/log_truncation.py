@@ -50,7 +50,7 @@ BLOCK_BYTES = 4096
 MIN_LIMIT_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
 INDEX_INTERVAL_MS = 1_000  # Minimum interval between entries in a timestamp index.
 TIMES_BYTES = 32 << 10  # Maximum size of a timestamp index (about 1,000 entries).
-_GAPS_PER_AGE, _GAPS_PER_LOG = 20, 200  # A gap in an index is at most these fractions of its age and of the whole log.
+_GAPS_PER_AGE, _GAPS_PER_LOG = 20, 200  # A gap in an index is at most 1/20 of its age and 1/200 of the whole log.
 
 
 class Log(msgspec.Struct):

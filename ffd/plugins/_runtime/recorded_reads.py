@@ -52,6 +52,8 @@ def recorder_settings(
     declared = (*launch.artifacts().values(), launch.checkpoint_path, *recording.written)
     outputs = _absolute(cwd, (Template(path).safe_substitute(env) for path in declared))
     keyed = _absolute(project, recording.keyed) + _absolute(cwd, launch.staging.inputs if launch.staging else ())
+    # Reads are not recorded for `skipped` paths, for `keyed` ones, which the cache key covers, or for the task's own
+    # `output`. `run_output` has the outputs of the whole run, which may appear later in a listed directory.
     settings: dict[str, Sequence[str]] = {
         "log": [prefix + SUFFIX],
         "started_ns": [str(time.time_ns() - CLOCK_TICK_NS)],

@@ -153,6 +153,7 @@ def replica_processes(is_container: bool) -> dict[int, Process]:
 
 
 def _process(pid: int, parent: int, name: str) -> Process:
+    # `stack_signal` clears the dump file's execute bit once the process is known to be more than a launcher.
     dump_path, is_program = _dump_path(pid), False
     with contextlib.suppress(OSError):
         is_program = not os.stat(dump_path).st_mode & stat.S_IXUSR

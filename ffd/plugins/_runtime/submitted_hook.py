@@ -9,7 +9,7 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
 | Settings that a person or an unobserved program changed           | Gets a doubt                                  |
-| Older text than the disk's                                        | Is not cached, since the disk's is recorded   |
+| The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
 """
 
 from __future__ import annotations
@@ -104,7 +104,10 @@ def _append(prefix: str, entries: Iterable[tuple[str, str]]) -> None:
 
 
 def note_edits_in_queue(submitted: Submitted, prefix: str, edited: Sequence[SubmittedFile]) -> list[SubmittedFile]:
-    """Add the files that were edited while a job waited in Slurm's queue to its journal. Return the unsettled ones."""
+    """Add the files that were edited while a job waited in Slurm's queue to its journal.
+
+    Return the edited files that the job gets from the disk, because they were not stored or may be a program's output.
+    """
     stored = texts.StoredSet(submitted.store, submitted.packs)
     view = texts.TaskView(stored, submitted.stored_at_ns, CODE_SUFFIXES, submitted.outputs, submitted.unobserved)
     entries = []

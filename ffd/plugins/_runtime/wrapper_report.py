@@ -53,7 +53,8 @@ INPUT_ERROR_MESSAGES = {
         "path from an expression, and be upstream of this one"
     ),
 }
-# The prefix of the key, and the text, of a `TaskWarning`, by its code.
+# For each code of a `TaskWarning`: the prefix of its key in `Item.warnings`, and its text. A key that starts with
+# `DOUBTED` keeps the result out of the cache.
 _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
     "left": (
         DOUBTED,

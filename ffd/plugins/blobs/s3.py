@@ -2,7 +2,8 @@
 
 The library obstore sends the requests. In a *direct upload*, a client sends its data straight to the bucket through a
 presigned URL. Call `direct_upload_problem` before `sign_uploads`: it tests whether the server makes such URLs safe to
-hand out (see `signed_uploads`).
+hand out (see `signed_uploads`). That test is the *probe*, and its result a `Verdict`. An upload is *checked* if its URL
+is bound to the content's SHA-256.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ Offsets are the same in both tiers. A log passes through these states, here with
 A read uses the local copy where it has the bytes, and the cold store otherwise. `daemon.jobs.log_shipper` decides
 when to ship and delete. A log's final size is recorded before its local copy is deleted, so a read can report every
 byte that the cold store lacks. In the blob store, the new bytes of slow logs first go to a shared journal (`journal`).
+
+A local copy's `base` is its first offset, which is 600 for B above. `dropped` is the range that truncation removed, and
+`position` tells the runtime where to resume collecting. `hot.is_apart` means that each head node has its own log disk.
 """
 
 from __future__ import annotations
@@ -117,6 +120,7 @@ class TieredLogs:
         if size <= start < final.size:
             return Chunk(final.size, b"", final.size, final.size - requested, eof=True, dropped_reason=loss)
         data, base = b"", local.base if local else size
+        # The bytes before `base` come from the cold store, and the others from the local copy.
         if start < base:
             log = await self._key(attempt, rank)
             if local or start > requested:
@@ -234,6 +238,7 @@ class TieredLogs:
         self._collecting.add(replica)
 
     async def _resume(self, attempt: AttemptId, rank: int) -> None:
+        """Start the local copy from the cold one, unless the disk is shared or the local copy continues it."""
         local = await self._inspect(attempt, rank)
         if local is not None and not self.hot.is_apart:
             return
@@ -305,6 +310,7 @@ class TieredLogs:
             self._resumed.discard((attempt, rank))
 
     async def _ship_log(self, attempt: AttemptId, rank: int, *, delete: bool, journal: Journal | None = None) -> bool:
+        """Ship one log. Return False if its local copy should have been deleted or set aside, but is still there."""
         replica, log = (attempt, rank), await self._key(attempt, rank)
         if not log.database:
             raise Unavailable("the leader has not set up the cold log store yet")
@@ -385,6 +391,7 @@ class TieredLogs:
         return not cold or (await self.hot.read(log.attempt, log.rank, start, len(cold))).data == cold
 
     async def _set_aside(self, log: LogKey) -> None:
+        """Rename a local copy that differs from the cold one, unless the runtime is still writing it."""
         if (log.attempt, log.rank) not in self._collecting:
             path = self.hot.path(log.attempt, log.rank)
             _log.warning("a local log differs from its cold copy, and is kept as %s.diverged", path)

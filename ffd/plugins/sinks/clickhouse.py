@@ -85,6 +85,7 @@ class Receipts(msgspec.Struct):
         first, last = _position(messages[0].event), _position(messages[-1].event)
         times = [message.event.at_ms for message in messages]
         span = self.spans[-1] if self.spans else None
+        # Begin a new span after a minute, after a restart of the server, or when events are sent again.
         if span is None or span.last >= first or span.sent_s <= max(now_s - SPAN_S, started_s + ROUNDING_S):
             span = Span(self.last_key or "", now_s, first, last, times[0], times[0])
             self.spans = [each for each in self.spans if each.sent_s > now_s - UNSYNCED_S] + [span]

@@ -64,7 +64,7 @@ class Pods:
         self._shared_locks: dict[str, asyncio.Lock] = {}
         self._has_built_sdk = False
         self._sdk_lock = asyncio.Lock()
-        self._denied_since_s: dict[str, float | None] = {}  # By the path of each namespace that has accepted a pod.
+        self._denied_since_s: dict[str, float | None] = {}  # For each namespace that has accepted a pod, by path.
         self._clears_managed_fields = True  # False once the cluster has refused a patch only for that reason.
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")

@@ -167,7 +167,7 @@ def extra_request(overlay: Json, resource: str) -> Decimal:
 def check_scratch_dirs(scratch_dirs: Sequence[str], template: str, overlay: Json) -> None:
     """Raise Refusal if a scratch volume is at, inside or around a directory that a template mounts for the task.
 
-    ffd cannot tell whether a template's volume outlives the pod, but must know that of every path in a scratch volume.
+    ffd assumes that every path in a scratch volume is deleted with the pod, and a template's volume may outlive it.
     Also refuse a template's volume that has the name of a scratch volume, because the merge would replace that volume.
     """
     volume_names = {volume["name"] for volume in overlay.get("spec", {}).get("volumes", ())}

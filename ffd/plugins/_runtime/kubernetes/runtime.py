@@ -12,6 +12,9 @@ its pod exists, the runtime creates a tombstone pod that has the same name and n
 The runtime modifies only pods that have its labels and annotation. It receives all updates through watches, and polls
 only for the objects that it may not watch (see `object_repair`).
 
+This module connects the parts: `lifecycle` creates, stops and removes pods, `gangs` decides when a gang may start,
+`inventory` tracks the nodes, and `streams` handles logs and `ffd exec`. A new leader first *adopts* the existing pods.
+
 Only the first call to the runtime, which connects to the cluster, can raise PluginError. After that, `error_policy`
 decides about each error from the cluster: it fails one task, or is retried and reported through `degraded`.
 """

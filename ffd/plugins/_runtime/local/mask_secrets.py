@@ -81,6 +81,7 @@ def main(program: str, *argv: str) -> None:
     log = Log(log_masker(values, os.environ.get("FFD_TOKEN", "")))
     code = _copy_until_exit(pid, pipe, wakeup, log)
     processes.note_exit(code)
+    # During a stop, the program's other processes still get their grace period, and their output is copied.
     while processes.is_stopping():
         select.select((pipe,), (), (), process_tree.POLL_S)
         _drain(pipe, log)

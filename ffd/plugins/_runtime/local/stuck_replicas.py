@@ -101,7 +101,7 @@ class StuckReplicas:
         _log.warning("a process of rank %d of %s cannot be killed", replica.key[1], replica.key[0].label())
 
     def adopt(self, replica: Replica) -> None:
-        """Keep withholding a replica's resources if an earlier daemon has given it up."""
+        """Keep withholding a replica's resources if an earlier daemon has found it stuck."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
             self._holdings[replica] = msgspec.json.decode(Path(self._path(replica)).read_bytes(), type=list[Holding])
             self._exits.report_stuck(replica)

@@ -111,6 +111,7 @@ class GpuVisibility:
             if VARIABLE not in env:
                 env |= self._inherited
         elif self._is_pretend:
+            # Map the simulated GPUs to the real ones that the daemon may use.
             numbers = [int(entry) for entry in env[VARIABLE].split(",") if entry.isdecimal() and self._allowed]
             real = dict.fromkeys(self._allowed[number % len(self._allowed)] for number in numbers)
             env |= {**self._inherited, VARIABLE: ",".join(real)}

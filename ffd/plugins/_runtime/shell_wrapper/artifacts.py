@@ -91,8 +91,8 @@ def declared_places(launch: Launch) -> dict[str, str | list[str]]:
 def writing_ranks(launch: Launch) -> int:
     """Return the number of replicas to wait for before registering.
 
-    With `success: leader`, only rank 0 finishes, unless it dismisses the others itself, as under
-    `ffd._runner.launchers`.
+    With MPI or `success: leader`, only rank 0 is sure to finish. Under Ray, all ranks do, because rank 0 dismisses the
+    others.
     """
     is_led = launch.launcher == "mpi" or (launch.gang is not None and launch.gang.success == "leader")
     return 1 if is_led and launch.launcher != "ray" else len(replica_ranks(launch))
@@ -198,6 +198,7 @@ def _records_command(records: str, volumes: Sequence[str]) -> str:
 
 
 def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOptions) -> list[str]:
+    """Return the shell lines that run the program and register its artifacts. Other ranks than 0 only run it."""
     lines = [line for name, value in places.items() for line in _export_lines(name, value)]
     files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
     lines += [LEFTOVERS.strip(), f'truncations() {{ {options.truncations} "$@"; }}'] if files else []
@@ -208,6 +209,7 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines += [f'[ "${rank}" = 0 ] || join_in "${artifact_variable(name)}"' for name in files if options.ranks > 1]
     lines += [EARLIER_RUNS.strip(), FILTERS.strip()] if files else []
     run = '"$@" || exit; await_filters' if files else '"$@" || exit'
+    # In a gang, each rank marks its start and end with a file in `gang_dir`. `ffd_w` is set if it can write there.
     waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
     if waits:
         lines += [
@@ -219,6 +221,7 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines += [
         f'ffd_old_{name}=$(prepare "${artifact_variable(name)}"{" >/dev/null" if waits else ""})' for name in places
     ]
+    # Before the run, note what each artifact holds already. The items of a sharing group may fill one directory.
     shared = [name for name in files if options.sharing_group and may_be_directory("".join(places[name]))]
     group, is_gang = shlex.quote(options.sharing_group), "1" if options.ranks > 1 else "''"
     lines += [SHARING.strip(), f"ffd_items={shlex.quote(options.items_dir)}"] if shared else []
@@ -231,6 +234,7 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines.append(run)
     if waits:
         lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
+    # After the run, register each artifact, and check it for files that earlier runs left.
     for name, each in directories.items():  # Files that were put back count as untouched.
         untouched = f'ffd_old_{name}=$(prepare "${artifact_variable(name)}")'
         lines.append(f"! {_directory_call('close_directory', name, each)} || {untouched}")

@@ -197,6 +197,7 @@ class Allocations:
         self._is_blocked = bool(plan.limit) or any(
             job.is_queued and job.token in plan.claimed for job in self._active_jobs()
         )
+        # Update each job for the new plan, and release the nodes that it does not need.
         for job in self._active_jobs():
             self._hand_over(job)
             if job.waiting and job.is_queued and (elastic := planner.as_elastic(job.waiting, self.demand)):
@@ -210,6 +211,7 @@ class Allocations:
             await self._release(job, plan)
         if time.monotonic() < self._call_at_s or self._free_jobs_count() <= 0:
             return
+        # Submit one job: a successor if one is due, or else the plan's next job.
         pools = self.health.usable_pools()
         for job in self._active_jobs():
             if _needs_successor(job) and job.request.size.node.name in pools:

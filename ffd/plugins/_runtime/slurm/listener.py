@@ -2,6 +2,7 @@
 
 The runtime calls `open`, and then runs `send_heartbeats` and `watch_workers` in the background. A connection's first
 message says what it is for (see `protocol`). Reports about replicas go to the worker's `inbox`, which `replicas` reads.
+`stream` opens a connection into a replica, for `ffd exec` and port forwarding.
 """
 
 from __future__ import annotations
@@ -131,6 +132,7 @@ class Listener:
                 await self._serve_worker(link, first)
             elif isinstance(first, protocol.Stream):
                 is_handed_on = any(worker.answer(first.id, link) for worker in self._workers.values())
+            # Otherwise it is a `Tunnel`, which carries a task's connection to the daemon's API.
             elif self.api_path:
                 await protocol.splice(link, Link(*await asyncio.open_unix_connection(self.api_path)))
         except OSError:

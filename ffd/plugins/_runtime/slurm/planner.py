@@ -117,7 +117,7 @@ class Refusals:
     any_model: set[GroupKey] = field(default_factory=set)
 
     def add(self, waiting: BatchWaiting, size: Size, pool: Pool) -> None:
-        """Note that Slurm has refused a job as too large."""
+        """Note that Slurm has refused a job as too large. Try a smaller one, or none if it was the smallest."""
         least = _size(_smallest(waiting), 1, 0, pool)
         is_larger = size.node != least.node or max(size.nodes_count, size.max_nodes_count) > least.nodes_count
         is_repeated = key_of(waiting) in self.oversized and not _gangs_in(size, _smallest(waiting))
@@ -138,6 +138,7 @@ def plan(
     full: set[tuple[str, bool]] = set()
     for waiting in demand:
         pool, key = pools.get(waiting.node_kind), key_of(waiting)
+        # First claim the jobs that ffd has. `most` is the number of GPUs that a node of the group's job may have.
         most = max_gpus_count(pool.offer, waiting.resources, waiting.gang) if pool else math.inf
         usable = [job for job in held if job.size.node.name == waiting.node_kind and job.size.node.gpu_count <= most]
         has_choice = pool is not None and _has_choice_of_model(waiting, pool)
@@ -148,6 +149,7 @@ def plan(
         if left_count <= 0 or pool is None or key in refusals.groups:
             continue
         result.claimed.update(idle)
+        # The first group that still needs a job, and is within the limits, gets `next_job`.
         if result.next_job is not None or (pool.kind, most > 0) in full:
             continue
         if free_jobs <= 0 or (free_jobs <= reserve_count and any(_gangs_in(job.size, waiting) for job in usable)):
@@ -163,6 +165,7 @@ def plan(
             result.limit = f"ffd has all the nodes that the pool {pool.offer.name} allows"
             full.add((pool.kind, most > 0))
             continue
+        # Start from the smallest job that holds one gang, and choose a larger one where that is safe.
         result.next_job, result.next_for = least, waiting
         if key in refusals.oversized:
             continue

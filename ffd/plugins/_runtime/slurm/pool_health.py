@@ -14,7 +14,8 @@ three jobs in a row run nothing         the same
 
 `allocations` reports these events through the `on_*` methods, and plans with `usable_pools` and `refusals`. A *pool* is
 a set of nodes that ffd requests with the same options (`pools`). A paused pool gets no new jobs. An *optimistic* job is
-a large one that ffd replaces with a smaller one unless Slurm starts it at once.
+a large one that ffd replaces with a smaller one unless Slurm starts it at once. A job *for any model* lets Slurm choose
+the GPU model.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ scripts       submits and follows the jobs of `sbatch` tasks
 
 The daemon calls `set_store` first, and then `list`, which creates the `Parts` and finds the jobs of earlier daemons.
 After that, `demand` says which gangs wait for nodes, and `watch` reports new nodes and the replicas' status.
+A job is one Slurm allocation. It runs a *worker* on each of its hosts, and the core sees each worker as one node.
 """
 
 from __future__ import annotations
@@ -155,7 +156,7 @@ class SlurmRuntime:
         self._reports: Reports = []
         self._nodes: tuple[Node, ...] = ()  # as last reported
         self._pools = BatchPoolsReported(())
-        self._is_stale = False
+        self._is_stale = False  # whether the nodes or pools may have changed since they were reported
         self._has_news = asyncio.Event()
 
     def set_store(self, store: StoreIdentity) -> None:

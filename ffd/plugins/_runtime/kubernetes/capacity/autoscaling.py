@@ -10,7 +10,8 @@ chosen their nodes. For a pending gang of 2 x 8 GPUs, the steps are:
 
 Placeholders have their own namespace, so they use none of the tasks' ResourceQuota and get no sidecars. Their names are
 derived from their spec and the database's ID, so repeating a request or changing the leader creates no duplicates.
-`namespace_quotas` tells the core how much of the ResourceQuota is left.
+`Placeholders.run` also reports the node pools to the core, with what is left of the tasks' ResourceQuotas
+(`namespace_quotas`).
 """
 
 from __future__ import annotations
@@ -53,9 +54,8 @@ Json = dict[str, Any]
 
 # This class has priority -5: below any task, but above the -10 at which Cluster Autoscaler starts to ignore pods.
 PRIORITY_CLASS = "ffd-placeholder"
-LIFE_S = (
-    1_800  # A placeholder gives up its node after this long, in case the daemon is gone. A live daemon replaces it.
-)
+# A placeholder gives up its node after this long, in case the daemon is gone. A live daemon replaces it.
+LIFE_S = 1_800
 USER_ID = 65_535
 INTERVAL_S = 0.5
 # Demand lags the scheduler by up to a second. A shortage must last longer, or a gang that has just started would get a
@@ -135,7 +135,7 @@ class Placeholders:
         self._manifests: dict[str, Json] = {}  # This and the next two attributes are keyed by name prefix.
         self._wanted: Counter[str] = Counter()
         self._shortages: dict[str, list[tuple[float, int]]] = {}  # Recent (time, missing pods), oldest first.
-        self._closed_nodes: set[str] = set()
+        self._closed_nodes: set[str] = set()  # Nodes that ffd will not use, such as quarantined ones.
         self._has_demand = False
         labels = {PLACEHOLDER: settings.name, **owner}
         query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}

@@ -10,9 +10,9 @@ is 32 GPUs and that gangs A and B each need four pods of 8 GPUs:
 
 Single pods do not join the line, because they cannot hold part of what they need.
 
-What a pod costs is taken from its rejection, because the cluster may add containers and default requests. The pods of
-each gang role cost something else, so the roles that were rejected are created first in the next try. Either the whole
-gang then fits, or another role is rejected and its cost becomes known.
+What a pod costs is taken from the message that rejects it, because the cluster may add containers and default requests.
+Each gang role has its own cost, so the next try creates the pods of the rejected roles first. Either the whole gang
+then fits, or another role is rejected and its cost becomes known.
 
 `pod_creator` calls `QuotaLine.check_turn`, creates the pods in `batches`, and calls `record_rejection` if the quota
 refuses one. `leave` ends a gang's wait.

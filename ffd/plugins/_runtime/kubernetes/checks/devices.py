@@ -41,7 +41,7 @@ class DeviceChecks:
         self._access: list[Finding] = []
 
     async def load(self, kube_nodes: list[KubeNode]) -> list[Node]:
-        """Read the devices, and return the nodes as the daemon would see them."""
+        """Read the devices, and return the nodes as the daemon would see them. Note any lack of access for later."""
         has_api = await is_served(self._api)
         needed = [(verb, f"{kind}.{GROUP}") for kind in WATCHED for verb in ("list", "watch")] if has_api else []
         if denied := sorted({kind for verb, kind in needed if not await self._is_allowed(verb, kind, "")}):

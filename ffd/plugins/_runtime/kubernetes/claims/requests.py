@@ -224,7 +224,11 @@ class DeviceRequests:
         return {} if obstacle else dict.fromkeys(names, self._domains.template_name(launch))
 
     def _requests(self, node: str, request: Resources) -> dict[str, Request]:
-        """Return the DRA devices that a replica needs on a node. Align them if DRA offers both its GPUs and NICs."""
+        """Return the DRA devices that a replica needs on a node.
+
+        If DRA offers both the node's GPUs and its NICs, choose PCIe roots that have both. The root "" stands for an
+        unknown root, or for any root in a request.
+        """
         if not (request.has_gpus or request.rdma):
             return {}
         devices, limits = self._nodes.devices_of(node), container_resources(self._settings, request, {})["limits"]
@@ -302,7 +306,7 @@ class DeviceRequests:
         return pod_uid in self._live_uids[attempt]
 
     def _promised(self, attempt: AttemptId, namespace: str) -> Counter[str]:
-        """Return the quota that the plans before an attempt's will use for claims that do not exist yet."""
+        """Return the quota that the plans of earlier attempts will use for claims that do not exist yet."""
         promised: Counter[str] = Counter()
         for earlier, plan, has_claims in self._pending():
             if earlier == attempt:

@@ -93,6 +93,7 @@ class DeviceInventory:
             for reflector in self._reflectors:
                 group.create_task(optional_watch.watch_optional(reflector, _DENIED))
                 await reflector.is_synced.wait()
+                # The watch was denied. Startup goes on without devices, and the later watches wait for this one.
                 if not reflector.has_listed.is_set():
                     self._is_synced.set()
                     await reflector.has_listed.wait()
@@ -211,7 +212,7 @@ class DeviceInventory:
             self._count(claim, is_added=True)
 
     def _count(self, claim: ResourceClaim, *, is_added: bool) -> None:
-        """Add a claim to the indexes or remove it. The scheduler itself accounts for the devices of ffd's own."""
+        """Add a claim to the indexes or remove it. Only foreign claims count as use; the scheduler tracks ffd's."""
         _index(self._claims_by_pod, claim.pod_uid, claim.metadata.uid, is_added)
         if claim.metadata.labels.get(OWNER) == self._owner:
             self._nics.count(claim, is_added=is_added)

@@ -154,7 +154,7 @@ class Catalog:
     def _add_groups(self, found: NodeDevices, kind: DeviceKind, members: list[Published]) -> None:
         """Add a node's devices of one kind. A node has one GPU model, which is that of most of its devices."""
         settings, is_nic, is_mig = self._settings, kind.provides == "rdma", kind.provides == "mig"
-        # The number of these that can be in use at once is not the number that the driver lists.
+        # Shared devices and slices that are made on demand are left out, because the list does not show their capacity.
         uncounted = {
             each.id
             for each in members

@@ -6,12 +6,16 @@ for the whole gang. ffd then pins each pod to its node and removes its own gate.
 Single pods must queue too, so every attempt is a Kueue pod group with a Workload of the same name. Node affinity is
 added only after admission, so Kueue sees identical pods and no queued pod depends on a node that may change.
 
-Kueue makes one pod set of the pods with the same requests, tolerations and node selector, which it identifies by a
-hash. Gang roles with different resources therefore get separate pod sets. ffd does not replace the hash by the role's
-name, because a pod set has a single resource flavor and a role's nodes may belong to several.
+Kueue groups the pods with the same requests, tolerations and node selector into a *pod set*, named by a hash of those
+fields. Each pod set is charged to one *resource flavor*, which is a class of nodes. Gang roles with different resources
+therefore get separate pod sets. The role's name could not replace the hash, because a role's nodes may belong to
+several flavors.
 
 Kueue's hash also covers ports, and each pod of a gang with roles and host networking reserves different ones. For such
 pods, ffd supplies a hash without the ports.
+
+`FfdGangs` is the base class. The runtime calls `prepare` for each manifest, `assemble` once all pods exist, `release`
+to start a pod, and `dissolve` at the gang's end. `obstacle` says why a pod is waiting.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ have died. Only their number tells the two cases apart. With ten nodes and the d
 An outage has no sharp beginning or end:
 
 * Kubernetes marks only a few nodes per second as not ready, because it also updates each of their pods. In a large
-  cluster, it takes longer than `lost_ms` to mark half of them. So no node is lost while others keep following it.
+  cluster, it takes longer than `lost_ms` to mark half of them. So no node is lost while more nodes keep failing.
 * Nodes reconnect one by one, so each gets at least `lost_ms` from the end of the outage, and `outage_ms` does not count
   the time in which no node was ready.
 
@@ -104,7 +104,7 @@ class NodeLoss:
 
     async def _lose_later(self, name: str, since_s: float) -> None:
         """Declare a node lost once it has not been ready for a whole period of `lost_ms` without an outage."""
-        reason, is_informed = f"node {name} is not responding", True
+        reason, is_informed = f"node {name} is not responding", True  # "Informed": the nodes' status is current.
         while True:
             was_informed, was_outage, changes_count = is_informed, self._are_most_unready, self._outage_changes_count
             suspicions_count = self._suspicions_count

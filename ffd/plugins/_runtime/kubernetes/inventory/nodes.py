@@ -6,6 +6,10 @@ Node labels are interpreted as follows:
 * `gpu_labels` detects GPUs that are divided into slices.
 * `devices` adds the devices of DRA drivers and of other vendors.
 * All labels are also passed on unchanged, so that tasks can select them with `resources.labels`.
+
+`Nodes` watches the nodes and the other workloads' (*foreign*) pods. A change marks a node as stale, and `_refresh` then
+converts it again with `node_of`. A *held* pod is one that counts as ended but may still run (`lifecycle.held_pods`). It
+normally *closes* its node, which then gets no new tasks.
 """
 
 from __future__ import annotations

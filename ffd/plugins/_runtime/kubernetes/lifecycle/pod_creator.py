@@ -143,7 +143,7 @@ class PodCreator:
             await create(launch, ranks, credentials)
         except Unstartable as error:
             self._fail(launch, error)
-        except NoQuota:  # Holding a place in both lines could be a deadlock.
+        except NoQuota:  # Keeping the claims' share of a quota while waiting for the pods' could deadlock.
             self.devices.release(launch.attempt)
             raise
 
@@ -209,6 +209,7 @@ class PodCreator:
     async def _provide_service(self, attempt: AttemptId) -> str:
         """Create the gang's own Service and return its name, or return "" if the gang uses the shared one."""
         pods = self._pods_of(attempt).values()
+        # After a refusal, the pods that name this Service must be created again.
         if not await self.services.create_own(attempt, pods) and await self._withdraw(attempt):
             raise Unavailable("the gang's own Service was refused, so it will use the shared one", code=QUEUED)
         return next(map(own_service_of, pods), "")
@@ -221,6 +222,7 @@ class PodCreator:
         if owner is None:
             return ""
         name = map_of(owner)
+        # Further pods are created only after the ConfigMap, so it exists if one of them names it.
         if sum(map_of(pod) == name for pod in pods) > 1:
             return name
         if await self._host_maps.create(attempt, owner, self._host_lists(request._replace(map_name=name))):

@@ -7,6 +7,9 @@ restart, or while a long log is being collected. Each exit in such a gang is the
     a service crashes at 10:00, and the trainer exits with 0 at 10:05        the attempt failed
 
 Kubernetes records exits to the second. Within one second, a success comes first.
+
+A replica may have failed only because another rank started too late. `LateStarts.blame` checks for that before the
+report, and can set a replica's `verdict`, a cause that replaces the one in its pod's status.
 """
 
 from __future__ import annotations

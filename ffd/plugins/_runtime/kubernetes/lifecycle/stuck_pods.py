@@ -51,7 +51,7 @@ class StuckPods:
         return max(self.settings.patience_ms / 1000, MIN_PATIENCE_S)
 
     def update_deadline(self, replica: Replica, is_adopted: bool) -> None:
-        """Set the deadline of a deleted pod that has not ended. A forced deletion moves it forward.
+        """Set the deadline of a deleted pod that has not ended. A forced deletion makes it earlier.
 
         The API server's clock may differ from the daemon's. It counts only if the pod `is_adopted` from another daemon.
         """
@@ -136,6 +136,7 @@ class StuckPods:
         return classify_pod(pod, replica.is_delete_requested).stage != "ended"
 
     def _give_up(self, replica: Replica) -> None:
+        """Declare a replica stuck, hold its pod, and report its end."""
         was_lost = replica.is_over
         if not was_lost:
             outcome = classify_stuck_pod(replica.pod, replica.outcome.has_run, replica.is_delete_requested)

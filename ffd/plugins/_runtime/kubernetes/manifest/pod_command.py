@@ -87,6 +87,7 @@ def container_command(settings: KubernetesSettings, launch: Launch, link_script:
         )
     shared_dirs = persistent_dirs(settings, launch)
     setup = _setup_script(launch, shared_dirs) + link_script
+    # Add a shell only if the task needs one anyway, because its image may have none.
     has_shell = bool(setup or declared_places(launch) or program in SHELLS)
     if has_shell and settings.run_claim and not runs_in_shell(launch):
         setup += run_dir_check(launch, is_reported=False)

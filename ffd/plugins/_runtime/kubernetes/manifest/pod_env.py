@@ -1,4 +1,9 @@
-"""Build the environment of a task's container."""
+"""Build the environment of a task's container.
+
+`container_env` combines the task's own variables, ffd's `FFD_*` variables, the host names and ports of a gang, and
+references to Kubernetes Secrets. A variable that extends the image's value, as in `PATH: /opt/bin:$PATH`, is left out,
+because only a shell in the container can expand it (see `pod_command`).
+"""
 
 from __future__ import annotations
 
@@ -91,7 +96,7 @@ def with_default_env(defaults: dict[str, str], launch: Launch) -> Launch:
     """
     env = {name: value for name, value in defaults.items() if name not in launch.secrets}
     pieces = dict(launch.env_pieces)
-    for name in env.keys() & launch.env.keys():  # Only the default can still refer to the image's value.
+    for name in env.keys() & launch.env.keys():  # The task's references to the variable become the default.
         first, *others = launch.split_at_self_references(name)
         pieces[name] = ("", first, *(piece for text in others for piece in (env[name], text)))
     env |= {name: "".join(pieces[name]) if name in env else value for name, value in launch.env.items()}

@@ -5,7 +5,7 @@ The runtime calls `follow` when a replica has started, `receive` with each batch
 The end of a log comes from the first of these that has it:
 
 1. the sidecar's last batch;
-2. the sidecar's own container log, if it could not reach a daemon before it had to exit
+2. the *remainder* in the sidecar's own container log, if it could not reach a daemon before it had to exit
    (`ffd._runner.sidecar.remainder`);
 3. the last lines of the task's container log, if the sidecar was down;
 4. the last lines that Kubernetes keeps in the status of a failed container.

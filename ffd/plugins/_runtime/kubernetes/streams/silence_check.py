@@ -108,7 +108,7 @@ class SilenceCheck:
         return key in times and not self._batches.is_overdue(key)
 
     async def _excuse(self, unheard: list[Replica]) -> bool:
-        """Update the periods of unheard pods, and return whether any of them is still within the limit."""
+        """Update the periods of unheard pods, and return whether any is excused. In an outage, all of them are."""
         hears_others = await self._hears_other_nodes({_node(replica) for replica in unheard})
         now_s = time.monotonic()
         is_excused = False

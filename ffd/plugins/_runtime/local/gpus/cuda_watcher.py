@@ -1,6 +1,7 @@
 """Decide when to probe CUDA. A probe wakes the GPUs and can take seconds, so an idle, healthy machine gets none.
 
-A *probe* starts CUDA in a child process, and `cuda_health` judges its answer. NVML is NVIDIA's management library.
+A *probe* starts CUDA in a child process, and `cuda_health` judges its answer. CUDA is *silent* if the last probe gave
+no answer. NVML is NVIDIA's management library.
 
     event                                              probe
     a GPU task is about to start                       the task waits for it
@@ -50,8 +51,8 @@ class CudaWatcher:
         self._probe: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._answered_at_s = -math.inf
-        self._reuse_s = 0.0
-        self._busy_until_s = -math.inf
+        self._reuse_s = 0.0  # for how long the last answer counts as recent
+        self._busy_until_s = -math.inf  # until then, a launch may reuse a recent answer
         self._has_postponed_launch = False
         self._is_closed = False
         self._is_outdated = False  # whether the driver's state has changed since the last probe began
@@ -90,7 +91,7 @@ class CudaWatcher:
         return None
 
     async def refresh(self) -> None:
-        """Wait for a probe that begins after this call, if its answer could withhold the GPUs."""
+        """Wait for a probe that begins after this call, if its answer could take the GPUs out of service."""
         health = self._health
         if not health.has_worked or health.is_silent:
             return

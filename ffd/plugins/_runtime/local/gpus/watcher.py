@@ -1,9 +1,10 @@
 """Watch for GPUs that are lost (see `health`) or filled. The scheduler uses the filled ones last.
 
 A GPU counts as *filled* if programs outside ffd use more than a third of its memory (`FILLED_SHARE`). That is judged
-only while no replica holds it, because all of its memory then belongs to others. A held GPU keeps its last verdict.
+only while no replica holds it, because all of its memory then belongs to others. A held GPU keeps its last result.
 
-NVML is read in a short-lived process, so that an idle daemon does not keep operators from resetting a GPU.
+NVML, NVIDIA's management library, is read in a short-lived process, so that an idle daemon does not keep operators from
+resetting a GPU.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _log = logging.getLogger(__name__)
 
 
 class GpuWatcher:
-    """Periodically reads NVML, and saves the verdicts in `positions`. It calls `on_change` if they change the node."""
+    """Periodically reads NVML, and saves the results in `positions`. It calls `on_change` if they change the node."""
 
     def __init__(self, positions: GpuPositions, on_change: Callable[[], None]) -> None:
         self._positions = positions

@@ -38,7 +38,8 @@ class ProcessScanner:
     def __init__(self) -> None:
         # By PID and inode, because PIDs are reused. An owner is a replica's marker, or "" for any other process.
         self._owners: dict[tuple[int, int], str] = {}
-        self._unclaimed: set[tuple[int, int]] = set()  # These get a second look: their replica may have been starting.
+        # New processes without an owner. The next scan checks them again, because their replica may have been starting.
+        self._unclaimed: set[tuple[int, int]] = set()
 
     def scan(self, marks: Mapping[int, str]) -> dict[str, dict[int, Process]]:
         """Return each replica's processes by its marker. `marks` has the markers by the PIDs of the main processes."""

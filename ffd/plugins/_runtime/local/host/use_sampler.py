@@ -1,4 +1,8 @@
-"""Sample what all local replicas use, in a thread. Starting or ending a replica does no work here."""
+"""Sample the CPU, memory and GPU use of all local replicas, in a thread.
+
+`watch_use` makes one pass every `INTERVAL_S`. `process_use` measures the processes, and `GpuMonitor` the GPUs. The same
+pass warns of replicas that use GPUs which were not assigned to them. Starting or ending a replica does no work here.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ INTERVAL_S = 5.0
 
 
 class Target(NamedTuple):
-    """A running replica. `gpus` are the UUIDs of its devices."""
+    """A running replica. `mark` is its `processes.MARK`, and `gpus` are the UUIDs of its devices."""
 
     key: Key
     pid: int

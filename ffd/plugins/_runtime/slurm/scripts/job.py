@@ -2,6 +2,8 @@
 
 A later daemon continues at any step, from the attempt's `Record` and the files of its `Submission`.
 
+`ScriptJob.run` calls `_submit`, `_follow` and `_finish`. Jobs call sbatch one at a time (`turns`).
+
 The *wrapper* is one helper process that unpacks the code and reads the metrics of all jobs (see `shared_wrapper`).
 """
 
@@ -297,7 +299,8 @@ class ScriptJob:
     async def _check_files(self, is_script: bool, read_at_s: int) -> None:
         """Check whether the script, or else another file in the arguments, was edited before it was read.
 
-        Slurm's times are whole seconds. The second `read_at_s` counts only for the script, which no job writes.
+        Slurm's times are whole seconds. An edit within the second that begins at `read_at_s` counts only for the
+        script, because the job itself may have written another file by then.
         """
         if self._launch is None:
             return

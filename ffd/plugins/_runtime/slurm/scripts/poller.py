@@ -1,6 +1,7 @@
 """Follow all submitted jobs with one call of squeue, and cancel those whose tasks were stopped.
 
-A command that fails says nothing about a job, so it is simply repeated at the next poll.
+Each poll updates the jobs' `History`. If a job has left the queue with an unknown result, the poll also asks sacct. A
+command that fails says nothing about a job, so it is simply repeated at the next poll.
 
 Slurm keeps a cancelled job COMPLETING while it cannot kill one of its processes, and gives that node to nobody else.
 The attempt then ends without the job, `PATIENCE_S` after Slurm's own grace period (KillWait).

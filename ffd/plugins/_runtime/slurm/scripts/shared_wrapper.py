@@ -32,7 +32,7 @@ from ffd.plugins._runtime.slurm.scripts.wrapper_client import ReadMetrics, Respo
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.snapshots.archive import unpack
 
-RESTARTS_PER_READER = 1_000  # A reader's restart numbers must exceed those of the earlier readers.
+RESTARTS_PER_READER = 1_000  # A later reader's restart numbers must be higher, so that its points replace the old ones.
 PARENT_CHECK_S = 1.0
 
 
