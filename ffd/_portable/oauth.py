@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
 from ffd._portable import tcp
+from ffd._portable.tls import default_context
 from ffd.errors import Refusal, Unavailable, why_unreachable
 
 TIMEOUT_S = 10.0
@@ -182,9 +183,9 @@ def _is_https(url: str) -> bool:
     return url.lower().startswith("https:")
 
 
-def _tls_context(ca_file: str) -> ssl.SSLContext | None:
-    """Return a context that trusts only the authorities in `ca_file`, or None for the system's."""
+def _tls_context(ca_file: str) -> ssl.SSLContext:
+    """Return a context that trusts only the authorities in `ca_file`, or else the system's."""
     try:
-        return ssl.create_default_context(cafile=ca_file) if ca_file else None
+        return default_context(ca_file or None)
     except (OSError, ValueError) as error:
         raise Refusal(f"cannot read certificates from {ca_file}: {error}", hint="check `ca_file`") from None

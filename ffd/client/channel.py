@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import ssl
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -32,6 +31,7 @@ from hyperframe.frame import GoAwayFrame
 from ffd._portable import async_tcp, tcp
 from ffd._portable.addresses import Endpoint, forward_proxy
 from ffd._portable.contexts import add_authority
+from ffd._portable.tls import default_context
 from ffd.protocol import heartbeats
 from ffd.protocol.address import Address
 from ffd.protocol.problem import DetailsCodec
@@ -153,7 +153,7 @@ class DaemonChannel(Channel):
             return
         context = None
         if address.is_tls:
-            context = ssl.create_default_context()  # honors SSL_CERT_FILE, for a private CA
+            context = default_context()  # honors SSL_CERT_FILE, for a private CA
             add_authority(context)
             context.set_alpn_protocols(["h2"])
         super().__init__(address.host, address.port, ssl=context, status_details_codec=DetailsCodec(), config=config)

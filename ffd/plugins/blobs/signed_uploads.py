@@ -9,6 +9,7 @@ which could read another project's objects, is enough.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import hmac
@@ -20,6 +21,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 import aiohttp
 from yarl import URL
 
+from ffd._portable.tls import default_context
 from ffd.errors import Unavailable
 from ffd.plugins.interfaces.blob_store import BlobStore
 
@@ -170,10 +172,11 @@ async def probe(
 
 async def _put(url: str, headers: Mapping[str, str], body: bytes) -> None:
     """Send an upload, and return once the server has accepted or refused it."""
+    tls = await asyncio.to_thread(default_context)
     try:
         async with (
             aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(PROBE_S)) as session,
-            session.put(URL(url, encoded=True), data=body, headers=headers, allow_redirects=False) as response,
+            session.put(URL(url, encoded=True), data=body, headers=headers, allow_redirects=False, ssl=tls) as response,
         ):
             await response.read()
     except (aiohttp.ClientError, OSError) as error:  # Its text may quote the signed URL.

@@ -7,6 +7,7 @@ so a stream can take replays, have several writers and be trimmed.
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -64,6 +65,7 @@ class RedisSink:
             username=server.user or None,
             password=server.password or None,
             ssl=settings.uses_tls,
+            ssl_exclude_verify_flags=[ssl.VERIFY_X509_STRICT],  # as in `default_context`
             ssl_ca_certs=settings.tls_ca or None,
             ssl_certfile=settings.tls_cert or None,
             ssl_keyfile=settings.tls_key or None,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 
+from ffd._portable.tls import default_context
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import SinkSettings
 
@@ -16,7 +17,7 @@ async def tls_context(settings: SinkSettings) -> ssl.SSLContext | None:
 
 def _load(settings: SinkSettings) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cafile=settings.tls_ca or None)
+        context = default_context(cafile=settings.tls_ca or None)
         if settings.tls_cert:  # the empty password prevents a prompt on the terminal
             context.load_cert_chain(settings.tls_cert, settings.tls_key or None, password="")
     except OSError as error:

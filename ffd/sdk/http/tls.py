@@ -7,6 +7,7 @@ import ssl
 from functools import lru_cache
 
 from ffd._portable.contexts import add_authority
+from ffd._portable.tls import default_context
 
 
 def client_context(protocol: str) -> ssl.SSLContext:
@@ -20,7 +21,7 @@ def client_context(protocol: str) -> ssl.SSLContext:
 
 @lru_cache(maxsize=4)
 def _create_context(protocol: str, authorities: object) -> ssl.SSLContext:
-    context = ssl.create_default_context()
+    context = default_context()
     add_authority(context)
     context.set_alpn_protocols([protocol])
     return context

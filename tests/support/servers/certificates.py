@@ -1,4 +1,4 @@
-"""A self-signed certificate for servers on the loopback interface."""
+"""Certificates for servers on the loopback interface."""
 
 from __future__ import annotations
 
@@ -21,3 +21,23 @@ def write_certificate(path, host="server.test", addresses=("127.0.0.1",)):
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     path.write_bytes(private + builder.sign(key, hashes.SHA256()).public_bytes(pem))
     return path
+
+
+def write_chain(path, ca_path):
+    """Write a key and a certificate for 127.0.0.1, and the CA that signed it.
+
+    Like those of plain `openssl` commands, neither certificate has a key usage or a key identifier.
+    """
+    now, pem = datetime.now(UTC), serialization.Encoding.PEM
+    ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    ca_name = x509.Name.from_rfc4514_string("CN=test CA")
+
+    def signed(name, subject_key, extension):
+        public, serial = subject_key.public_key(), x509.random_serial_number()
+        builder = x509.CertificateBuilder(ca_name, name, public, serial, now - timedelta(1), now + timedelta(1))
+        return builder.add_extension(extension, False).sign(ca_key, hashes.SHA256()).public_bytes(pem)
+
+    ca_path.write_bytes(signed(ca_name, ca_key, x509.BasicConstraints(True, None)))
+    names = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    path.write_bytes(private + signed(x509.Name.from_rfc4514_string("CN=test"), key, names))

@@ -23,6 +23,7 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from ffd._portable.tls import default_context
 from ffd.errors import PluginError, WrongSettings, copy_of
 from ffd.plugins._runtime.kubernetes.client.credential_plugin import Credential, load_auth_provider, run_plugin
 from ffd.plugins._runtime.kubernetes.client.kubeconfig_file import (
@@ -221,11 +222,9 @@ def _impersonation(user: UserEntry) -> tuple[tuple[str, str], ...]:
 @lru_cache(maxsize=4)  # Connections can be reused only as long as their context is the same object.
 def _tls(authority: bytes, certificate: bytes, key: bytes, is_insecure: bool) -> ssl.SSLContext:
     try:
-        tls = ssl.create_default_context(cadata=authority.decode("ascii", errors="ignore") or None)
+        tls = default_context(cadata=authority.decode("ascii", errors="ignore") or None)
     except ssl.SSLError:
         raise InvalidKubeconfig("certificate-authority does not contain a PEM certificate") from None
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # The CAs of older clusters have no key identifiers.
-    tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # kubectl also trusts an intermediate CA.
     if is_insecure:
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     if certificate:
