@@ -5,5 +5,6 @@ The modules are mostly independent:
     the daemon's settings      `config`
     this copy of ffd           `installation`, `sdk_files`, `web_links`
     the files that tasks use   `submitted`, `read_recorder`, `file_changes`
-    disks and processes        `atomic_file`, `free_space`, `tree_size`, `open_files`, `variables`, `blas_threads`
+    disks                      `atomic_file`, `presence`, `free_space`, `tree_size`
+    processes                  `open_files`, `variables`, `blas_threads`
 """

@@ -611,6 +611,15 @@ def test_bad_input_gets_an_error(site: Installation, command: str, code: int, me
     assert message in error and "password" not in error
 
 
+@pytest.mark.parametrize("name", ["ffd.db", "secret.keys"])
+def test_a_file_that_cannot_be_examined_is_not_taken_for_a_missing_one(site: Installation, name: str) -> None:
+    path = site.state / name
+    path.unlink(missing_ok=True)
+    path.symlink_to(name)  # Unlike a denied permission, a loop also stops root.
+    error = site.ffd("backup", "create", "b", "--include-keys", code=None).stderr
+    assert "Too many levels of symbolic links" in error
+
+
 def test_a_full_disk_leaves_earlier_backups_whole_and_no_partial_one(site: Installation, monkeypatch) -> None:
     monkeypatch.setattr(repository, "PACK_BYTES", 1)
     with small_disk(site.home / "b", "4m") as disk:

@@ -13,6 +13,7 @@ from ffd.cli.session import Session, pass_session, run_async
 from ffd.core.text import counted
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
+from ffd.host.presence import exists
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import DaemonSettings, Settings
@@ -110,10 +111,10 @@ def _require_existing_state(daemon: DaemonSettings) -> None:
     then appear valid without having been read.
     """
     directory = Path(daemon.state_dir)
-    if not directory.is_dir():
+    if not exists(directory):
         raise Refusal(
             f"state directory {directory} not found", code="not_found", hint="specify the directory with --state"
         )
-    if daemon.store == "sqlite" and not (directory / "ffd.db").is_file():
+    if daemon.store == "sqlite" and not exists(directory / "ffd.db"):
         hint = "set --state to the directory that contains the database; a backup must also be named ffd.db"
         raise Refusal(f"ffd.db not found in {directory}", code="not_found", hint=hint)

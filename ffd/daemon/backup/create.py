@@ -38,6 +38,7 @@ from ffd.daemon.offline.unfinished_restore import refuse_unfinished_restore
 from ffd.daemon.token_keys import KEY_FILE
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import Settings
+from ffd.host.presence import exists
 from ffd.plugins import registry
 from ffd.plugins.interfaces import optional
 from ffd.plugins.store.statedir import MARKS, HighWater
@@ -141,7 +142,7 @@ def _check_places(settings: Settings, repository: Repository) -> None:
     database.require_supported(settings)
     state_dir = Path(settings.daemon.state_dir)
     refuse_unfinished_restore(state_dir)
-    if not (state_dir / database.FILE if settings.daemon.store == "sqlite" else state_dir).exists():
+    if not exists(state_dir / database.FILE if settings.daemon.store == "sqlite" else state_dir):
         hint = "select the daemon's state with --config or --state"
         raise Refusal(f"no daemon has used the state directory {state_dir}", code="not_found", hint=hint)
     copied = [str(path.resolve()) for path in (sources.runs_dir(settings), sources.blobs_dir(settings)) if path]
@@ -328,7 +329,7 @@ def _key_files(settings: Settings) -> dict[bytes, Path]:
     generated_token_key = Path(settings.daemon.state_dir, KEY_FILE)
     files = {layout.SECRET_KEYS: sources.secret_keys_path(settings), layout.TOKEN_KEY: generated_token_key}
     required = layout.SECRET_KEYS if settings.daemon.secret_keys_file else None
-    return {name: path for name, path in files.items() if name == required or path.exists()}
+    return {name: path for name, path in files.items() if name == required or exists(path)}
 
 
 async def _copy_files(files: dict[bytes, Path], writer: PackWriter) -> Listing:

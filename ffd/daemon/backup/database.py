@@ -18,6 +18,7 @@ from ffd.daemon.write_path import restores
 from ffd.daemon.write_path.cleanup import POLICY, Policy
 from ffd.errors import PluginError, Refusal
 from ffd.host.config.settings import Settings
+from ffd.host.presence import exists
 from ffd.plugins import registry
 from ffd.plugins.interfaces.records import LAST_CHAR, ROW_PREFIX
 from ffd.plugins.ports import Head
@@ -84,7 +85,7 @@ async def take_snapshot(settings: Settings, path: Path) -> None:
 
 
 def _copy_sqlite(database: Path, path: Path) -> None:
-    if not database.exists():
+    if not exists(database):
         hint = "select the daemon's state with --config or --state"
         raise Refusal(f"{FILE} not found in {database.parent}", code="not_found", hint=hint)
     with closing(_open_read_only(database)) as source, closing(sqlite3.connect(path, isolation_level=None)) as copy:

@@ -36,6 +36,7 @@ from ffd.daemon.token_keys import KEY_FILE
 from ffd.errors import FfdError, Refusal
 from ffd.host.atomic_file import replace_file
 from ffd.host.config.settings import Settings
+from ffd.host.presence import exists
 from ffd.plugins import registry
 from ffd.plugins.ports import CopiedStore, Head
 from ffd.plugins.secrets.keys import Keyring
@@ -235,9 +236,9 @@ async def _restore_keys(settings: Settings, reader: PieceReader, entries: Listin
         return b"".join([data async for data in reader.stream(entries[name])]) if name in entries else b""
 
     token_path, path = Path(settings.daemon.state_dir, KEY_FILE), sources.secret_keys_path(settings)
-    if (token_key := await read(layout.TOKEN_KEY)) and not token_path.exists():
+    if (token_key := await read(layout.TOKEN_KEY)) and not exists(token_path):
         replace_file(token_path, token_key, durable=True, mode=statedir.FILE_MODE)
-    present = path.read_bytes().split() if path.exists() else []
+    present = path.read_bytes().split() if exists(path) else []
     if absent := [key for key in (await read(layout.SECRET_KEYS)).split() if key not in present]:
         is_provided = bool(present and settings.daemon.secret_keys_file)
         target = Path(settings.daemon.state_dir, "restored-secret.keys") if is_provided else path.resolve()
@@ -259,7 +260,7 @@ async def _current_head(settings: Settings) -> Head | None:
         async with _leased("postgres", settings, Path(settings.daemon.state_dir)) as (store, _):
             return await store.head()
     path = Path(settings.daemon.state_dir, database.FILE)
-    if not any(each.exists() and each.stat().st_size for each in map(path.with_name, DATABASE_FILES[:2])):
+    if not any(exists(each) and each.stat().st_size for each in map(path.with_name, DATABASE_FILES[:2])):
         return Head(0, b"")
     with suppress(FfdError):
         return database.read_contents(path).head
@@ -272,7 +273,7 @@ def _replace_sqlite(scratch: Path, state_dir: Path, aside: Path | None) -> None:
     try:
         shutil.copyfile(scratch / database.FILE, incoming)
         incoming.chmod(statedir.FILE_MODE)
-        old = [path for name in DATABASE_FILES if (path := state_dir / name).exists()]
+        old = [path for name in DATABASE_FILES if exists(path := state_dir / name)]
         if aside is not None:  # linked rather than moved, so that an interruption does not separate the files
             aside.mkdir(mode=statedir.DIRECTORY_MODE)
             for path in old:

@@ -20,6 +20,7 @@ from ffd.daemon.execution.variable_checksums import VariableChecksums
 from ffd.daemon.execution.variable_sources import Sources
 from ffd.errors import Unavailable
 from ffd.host.atomic_file import replace_file
+from ffd.host.presence import exists
 
 SBATCH_SUFFIX = ".sbatch"  # ends the name of a file whose variables only `sbatch` tasks get
 
@@ -42,7 +43,7 @@ class VariableFiles:
         """Remember the files of unfinished runs in `directory`, and delete all others as leftovers."""
         checksums = checksums_beside(directory)
         checksums.prune(state.next_workflow)
-        for path in directory.glob("*"):
+        for path in directory.iterdir() if exists(directory) else ():
             name = path.name.removesuffix(SBATCH_SUFFIX)
             if name.isdecimal() and int(name) in state.workflows:
                 self._paths[int(name)] = path

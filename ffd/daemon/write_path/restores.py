@@ -38,6 +38,7 @@ from ffd.daemon.write_path.inbox import Entry
 from ffd.daemon.write_path.marks import Mark, read_mark, storage_places
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable
 from ffd.host.atomic_file import replace_file
+from ffd.host.presence import exists
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.marks import MarkPlace, RuntimeMarks
 from ffd.plugins.interfaces.records import ROW_PREFIX, Records
@@ -259,7 +260,7 @@ class Restores:
         """Return whether a database file has come without its high-water file, as a backup does."""
         consent = self._deps.accepted_loss
         is_file = self._deps.settings.daemon.store == "sqlite"
-        return is_file and consent is not None and not consent.with_name("high-water").exists()
+        return is_file and consent is not None and not exists(consent.with_name("high-water"))
 
     async def _compare(self, loss: Loss, is_startup: bool, writer: _MarkWriter) -> None:
         """Add a place's mark to `loss` if it is ahead, or note that it has to be read later."""

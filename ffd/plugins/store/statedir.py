@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ffd.errors import PluginError, WrongSettings
 from ffd.host.atomic_file import replace_file
+from ffd.host.presence import exists
 from ffd.plugins.ports import Head
 
 DIRECTORY_MODE = 0o700
@@ -170,10 +171,10 @@ class HighWater:
         tasks that it has no record of and rerun finished tasks.
         """
         current = MARKS[self._path.name]
-        used_ns = self._path.stat().st_mtime_ns if self._path.exists() else 0
+        used_ns = self._path.stat().st_mtime_ns if exists(self._path) else 0
         for name, other in MARKS.items():
             path = self._path.with_name(name)
-            is_newer = other != current and path.exists() and path.stat().st_mtime_ns > used_ns
+            is_newer = other != current and exists(path) and path.stat().st_mtime_ns > used_ns
             mark = HighWater(path).read() if is_newer else None
             if mark is not None and mark.number > head.number:
                 raise WrongSettings(

@@ -70,7 +70,7 @@ class ScriptJobs:
         context.own_dir = f"{own_dir}/scripts"
         context.runs_dir = f"{store_dir}/{layout.RUNS}"
         os.makedirs(context.own_dir, mode=0o700, exist_ok=True)
-        for path in sorted(Path(context.own_dir).glob(f"*{RECORD}")):
+        for path in sorted(path for path in Path(context.own_dir).iterdir() if path.name.endswith(RECORD)):
             try:
                 self._add(msgspec.json.decode(path.read_bytes(), type=Record))
             except msgspec.DecodeError as error:  # sbatch's output still identifies the job.
