@@ -12,7 +12,9 @@ import pytest
 from support.servers.lifecycle import from_conda_forge, installed, run
 
 # conda-forge's build with OpenBLAS is a download of 200 MB. PyPI's build needs several GB of CUDA libraries.
-PACKAGES = ("python=3.11", "pytorch=2.*=cpu_generic*", "numpy")
+PYTHON = "3.12"  # For newer Pythons, only an older PyTorch is available.
+SITE_PACKAGES = f"lib/python{PYTHON}/site-packages"
+PACKAGES = (f"python={PYTHON}", "pytorch=2.*=cpu_generic*", "numpy")
 # The command line of Lightning 2.6 calls a method that jsonargparse 5 has removed.
 TRAINERS = ("transformers==5.27.*", "accelerate", "lightning==2.6.*", "jsonargparse[signatures]<5", "tensorboardX")
 EXTRAS = {
@@ -28,7 +30,7 @@ LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
 
 def programs() -> Path:
     """Return the directory with `python` and `torchrun`. Skip the test if they cannot be installed."""
-    return installed("pytorch", "bin/torchrun", lambda path: from_conda_forge(path, "--no-pyc", *PACKAGES)) / "bin"
+    return installed("pytorch", SITE_PACKAGES, lambda path: from_conda_forge(path, "--no-pyc", *PACKAGES)) / "bin"
 
 
 def programs_with(packages: str) -> Path:
@@ -42,7 +44,7 @@ def programs_with(packages: str) -> Path:
         torchrun.write_text('#!/bin/sh\nexec "${0%/*}/python" -m torch.distributed.run "$@"\n')
         torchrun.chmod(0o755)
 
-    return installed(packages, "bin/torchrun", install) / "bin"
+    return installed(packages, SITE_PACKAGES, install) / "bin"
 
 
 def share(sources: list[Path], shared: Path) -> list[str]:

@@ -82,7 +82,7 @@ def check_versions(ffd: Callable[..., str], project: Path, library: str, environ
     packages, command = COMMANDS[library]
     env = {
         "PATH": f"{environments_dir}/pytorch/bin:/usr/bin:/bin",
-        "PYTHONPATH": f"{environments_dir}/{packages}/lib/python3.11/site-packages",
+        "PYTHONPATH": f"{environments_dir}/{packages}/{pytorch.SITE_PACKAGES}",
         "HF_HUB_OFFLINE": "1",
         "USER": "test",  # PyTorch needs a user name.
         **pytorch.LOOPBACK,

@@ -44,7 +44,7 @@ def task_env(directories: list[Path]) -> dict[str, str]:
     torch, trainers, model = directories
     return {
         "PATH": f"{torch}/bin:{os.defpath}",
-        "PYTHONPATH": f"{model}/packages:{trainers}/lib/python3.11/site-packages",
+        "PYTHONPATH": f"{model}/packages:{trainers}/{pytorch.SITE_PACKAGES}",
         "HF_HUB_CACHE": f"{model}/hub",
         "HF_HUB_OFFLINE": "1",
         "USER": "test",  # PyTorch needs a user name, and the test image has no /etc/passwd.

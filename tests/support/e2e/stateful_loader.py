@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from support.pytorch import programs, programs_with, share
+from support.pytorch import SITE_PACKAGES, programs, programs_with, share
 
 PROGRAM = """
 import signal, sys, time
@@ -37,6 +37,6 @@ def stateful_tasks(shared: Path | None = None, mount: str = "") -> dict[str, Any
     torch, extras = install()
     if shared is not None:
         torch, extras = (Path(mount, name) for name in share([torch, extras], shared))
-    env = {"PATH": f"{torch}/bin:{os.defpath}", "PYTHONPATH": f"{extras}/lib/python3.11/site-packages"}
+    env = {"PATH": f"{torch}/bin:{os.defpath}", "PYTHONPATH": f"{extras}/{SITE_PACKAGES}"}
     env["TMPDIR"] = "/dev/shm"  # The pods' image has no writable /tmp.
     return {name: {"run": shlex.join(["python", "-c", PROGRAM, name]), "env": env} for name in ("fork", "forkserver")}

@@ -22,7 +22,7 @@ URL_VARIABLE = "FFD_TEST_CLICKHOUSE_URL"
 
 def install(directory):
     run(sys.executable, "-m", "venv", directory)
-    run(directory / "bin" / "pip", "install", "--quiet", "chdb-core==26.11.1", "aiohttp")
+    run(directory / "bin" / "pip", "install", "--quiet", "chdb-core==26.12.0", "aiohttp")
 
 
 class ClickHouse:

@@ -50,14 +50,14 @@ class Emulator(NamedTuple):
 def install_azurite():
     if not shutil.which("node"):
         pytest.skip("Azurite needs Node.js, which is not on the PATH")
-    command = ("npm", "install", "azurite@3.35.0", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix")
+    command = ("npm", "install", "azurite@3.38.0", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix")
     return installed("azurite", AZURITE, lambda path: run(*command, path)) / AZURITE
 
 
 def install_fake_gcs():
     def build(path):
         env = {**os.environ, "CGO_ENABLED": "0", "GOBIN": str(path / "bin")}
-        run("go", "install", "github.com/fsouza/fake-gcs-server@v1.52.2", env=env)
+        run("go", "install", "github.com/fsouza/fake-gcs-server@v1.56.1", env=env)
 
     return installed("fake-gcs-server", "bin/fake-gcs-server", build) / "bin/fake-gcs-server"
 

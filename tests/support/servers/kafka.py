@@ -1,4 +1,4 @@
-"""A single Kafka node in KRaft mode, from Maven Central. It needs Java 17 and Maven."""
+"""A single Kafka node in KRaft mode, from Maven Central. It needs Java and Maven."""
 
 from __future__ import annotations
 

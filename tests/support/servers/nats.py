@@ -6,7 +6,7 @@ import os
 
 from support.servers.lifecycle import Server, accepts_connections, installed, run
 
-MODULE = "github.com/nats-io/nats-server/v2@v2.15.3"
+MODULE = "github.com/nats-io/nats-server/v2@v2.15.4"
 FAST_BUILD = ("-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")  # no optimization and no debug information
 
 

@@ -25,7 +25,7 @@ import pytest
 
 from support.servers.lifecycle import Server, free_ports, installed, run
 
-VERSION = "8.8.1"  # version 9 needs Node.js 22
+VERSION = "9.17.0"
 RESOURCE = "https://ffd.example.com"  # only names the daemon in tokens; nothing connects to it
 SECRET = "a:b c+d%"  # has characters that HTTP Basic authentication must encode
 USERS = {

@@ -7,7 +7,7 @@ import os
 
 from support.servers.lifecycle import Server, accepts_connections, free_ports, installed, run
 
-RECEIVER = "go.opentelemetry.io/collector/receiver/otlpreceiver@v0.165.0"
+RECEIVER = "go.opentelemetry.io/collector/receiver/otlpreceiver@v1.73.0"
 PROGRAM = """package main
 
 import (
