@@ -31,12 +31,6 @@ if tagged=$(git rev-parse --quiet --verify "refs/tags/v$version^{commit}") && [ 
 fi
 
 wheel=$(./dev wheel)
-# For any other Python, the wheel is built with this machine's compiler, and can need a newer glibc.
-python=$(sed -n 's/^PYTHON = "\([0-9.]*\)".*/\1/p' tools/binary/toolchain.py)
-case $wheel in
-*"-cp$(echo "$python" | tr -d .)-"*) ;;
-*) refuse "the wheel must be for Python $python; delete .venv, and run PYTHON=python$python ./dev release" ;;
-esac
 executable=$(./dev binary)
 image=$(./dev image)
 check_tree

@@ -28,8 +28,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360 # the maximum on a hosted runner
     container:
-      # The tests of kubelets, Slurm and Chromium need root and Debian 12's packages. The image also has git and gcc.
-      image: node:20-bookworm
+      # The tests of kubelets, Slurm and Chromium need root and Debian 12's packages. The image also has git.
+      image: node:26-bookworm
       # Kubelets create namespaces and cgroups. --init reaps orphans, which would look like running tasks.
       options: --privileged --cgroupns=host --init
       volumes:
@@ -41,7 +41,7 @@ jobs:
       - name: Free disk space
         run: find /unused -mindepth 2 -delete
 
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # The upgrade tests read earlier releases from git.
           persist-credentials: false
@@ -51,24 +51,39 @@ jobs:
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
           git config --system --add safe.directory "$GITHUB_WORKSPACE/.git"
 
-      - name: Install Python, Java and Maven
-        run: |
-          apt-get update -qq
-          apt-get install -qq --no-install-recommends python3-dev python3-venv python-is-python3 default-jdk-headless maven
-
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-java@v6
         with:
-          go-version: "1.26"
+          distribution: temurin
+          java-version: "25"
+
+      - name: Install Maven
+        env:
+          VERSION: 3.10.3
+        run: |
+          url=https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/$VERSION/apache-maven-$VERSION-bin.tar.gz
+          curl --fail --silent --show-error "$url" | tar --extract --gzip --directory /opt
+          echo "/opt/apache-maven-$VERSION/bin" >>"$GITHUB_PATH"
+
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.27"
           cache: false
 
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           generate-run-shell: false
 
+      # ffd runs on the Python in .python-version. The last directory comes first on the PATH, so tasks get 3.15.
+      - name: Install Python and GCC
+        run: |
+          micromamba create --yes --quiet --channel conda-forge --prefix /opt/python "python=$(cat .python-version)"
+          micromamba create --yes --quiet --channel conda-forge --prefix /opt/latest python=3.15 gcc=16
+          printf '%s\n' /opt/python/bin /opt/latest/bin >>"$GITHUB_PATH"
+
       # Without the progress of earlier runs, each job tests its commit from the start, and draws new seeds.
       - name: Cache the servers
-        uses: actions/cache@v5
+        uses: actions/cache@v6
         with:
           path: |
             ~/.cache/ffd-tests/*
@@ -86,7 +101,7 @@ jobs:
 
       - name: Keep the seeds and the reports of flaky tests
         if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: reports-${{ github.run_attempt }}
           path: |

@@ -87,7 +87,7 @@ def read_python(raw: bool | RawPython, path: Path, faults: Diagnostics) -> dict[
     if raw.version is not UNSET:
         request["version"] = raw.version
         if not _VERSION.fullmatch(raw.version):
-            faults.add((*path, "version"), f'expected a version from 3.9 on, such as "3.12", got {quote(raw.version)}')
+            faults.add((*path, "version"), f'expected a version from 3.9 on, such as "3.15", got {quote(raw.version)}')
     if raw.system_packages is True:
         request["system_packages"] = True
     return {**pack_python_request(msgspec.json.encode(request).decode())}

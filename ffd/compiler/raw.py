@@ -511,7 +511,7 @@ class RawPython(Raw, frozen=True, gc=False):
     extras: list[str] | UnsetType = UNSET
     """The optional dependencies to install from `project` or `pyproject.toml`."""
     version: str | UnsetType = UNSET
-    """The Python version, in quotes, such as `"3.12"`. Default: that of `project`, or of `python3` on the task's
+    """The Python version, in quotes, such as `"3.15"`. Default: that of `project`, or of `python3` on the task's
     `PATH`."""
     system_packages: bool | UnsetType = UNSET
     """Also use the packages of the `python3` on the task's `PATH`, and install only what is missing. Default: false."""

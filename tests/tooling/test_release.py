@@ -18,7 +18,6 @@ FILES = {
     "dev": BUILD,
     "ffd/__init__.py": '__version__ = "1.2.0"\n',
     "tests/flaky.toml": "# No test is listed.\n\n",
-    "tools/binary/toolchain.py": (ROOT / "tools/binary/toolchain.py").read_text(),
     "tools/release.sh": (ROOT / "tools/release.sh").read_text(),
 }
 COMMIT = "git commit --quiet --allow-empty --message change"
@@ -62,7 +61,6 @@ def test_a_release_has_three_files_with_checksums_and_a_command_for_its_tag(tmp_
         ({"CHANGELOG.md": "## 1.2.0\n\n## 1.1.0\n\nReleased on 2020-01-01.\n"}, "", "no date for 1.2.0"),
         ({"tests/flaky.toml": '"a" = "b"\n'}, "", "lists a test"),
         ({"dev": BUILD + "echo >> CHANGELOG.md"}, "", "changed or untracked"),
-        ({"dev": BUILD.replace("314", "315")}, "", "PYTHON=python3.14 ./dev release"),
         ({"dev": BUILD + COMMIT}, "", "changed during the build"),
         ({"dev": BUILD + '[ "$1" != image ] || { echo no image >&2; exit 69; }'}, "", "no image"),
     ],

@@ -27,7 +27,7 @@ from pathlib import Path
 import grimp
 from uv import find_uv_bin
 
-from tools.binary.toolchain import PYTHON, build_toolchain, tool
+from tools.binary.toolchain import build_toolchain, tool
 from tools.steps import CACHE, REPOSITORY, Unavailable, cached, run, run_script, say
 
 HEADER = REPOSITORY / "tools/mypyc_fields.h"
@@ -54,9 +54,9 @@ def main() -> None:
 
 
 def choose_toolchain() -> Path | None:
-    """Return the executable's toolchain if its wheel suits this Python, or None to use the machine's compiler."""
+    """Return the executable's toolchain, or None to use the machine's compiler."""
     has_own_settings = any(os.environ.get(name) for name in COMPILER_VARIABLES)
-    if has_own_settings or sysconfig.get_python_version() != PYTHON or not shutil.which("micromamba"):
+    if has_own_settings or not shutil.which("micromamba"):
         return None
     try:
         return build_toolchain()

@@ -73,7 +73,8 @@ export function parseJson(text) {
 }
 
 /** @this {object} @param {string} key @param {unknown} value @param {{source?: string}} [context] */
-function revive(key, value, { source } = {}) {
+function revive(key, value, context) {
+  const source = context?.source;
   if (typeof value !== "number" || !source) return value;
   if (/^-?\d+$/.test(source)) return Number.isSafeInteger(value) ? value : new ExactNumber(source);
   if (source !== String(value)) keepFloatText(this, key, source);
