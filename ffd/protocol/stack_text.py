@@ -1,6 +1,7 @@
 """Format a `StackReport` as text, for `ffd stack` and for the log of a task that hit its idle timeout.
 
-As in a Python traceback, the most important part comes last, where it stays on the screen and in the log's tail:
+A *group* is a set of threads or processes, its *members*, that have the same stack. As in a Python traceback, the most
+important part comes last, where it stays on the screen and in the log's tail:
 
     ranks 0-1, 3
       train.py:21 in step
@@ -120,7 +121,10 @@ def _ranges(numbers: list[int]) -> str:
 
 
 def _rank_groups(report: StackReport) -> list[StackGroup]:
-    """Return the groups of the ranks' main threads, smallest first. Launchers that have a stack are not ranks."""
+    """Return the groups of the ranks' main threads, smallest first.
+
+    A process without a rank is a launcher, and is left out. A member without a PID is a replica that gave no stack.
+    """
     return [
         group
         for group in report.groups

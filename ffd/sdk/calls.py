@@ -60,7 +60,7 @@ class Calls:
         self._target = Target(address)
         self._http: Http | None = None
         self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
-        self._reached = False
+        self._reached = False  # whether the daemon has ever responded
         self._printed_notes: set[str] = set()
         self._config: contexts.Config | None = None  # the configuration that the arguments come from
 

@@ -6,7 +6,7 @@ write a commit, a store passes the results of `entries_of` and `previous_digest`
 
 A commit's events are split into entries, one for each run of consecutive events of the same workflow. For example,
 events for workflows 1, 1, 2, 1 become three entries at indexes 0, 2 and 3. An entry that adds a workflow spec refers to
-the spec row, so the spec is stored only once.
+the spec row, so the spec is stored only once. A `Head` is a commit's number and digest.
 
     entry digest   = blake2b-16(number, index, workflow, at_ms, count, events)
     payload digest = blake2b-32(entry digests, in order)
@@ -44,7 +44,7 @@ from ffd.errors import Fenced, WrongSettings
 from ffd.plugins.ports import Batch, Head, StoryEntry, Verdict
 
 GENESIS = Head(0, bytes(32))  # The head of an empty store.
-MAX_REPORTED_PROBLEMS = 100  # Maximum number of problems that a Verdict lists. Further problems are only counted.
+MAX_REPORTED_PROBLEMS = 100  # Maximum number of problems that an `Audit` lists. Further problems are only counted.
 
 
 class SpecStored(Event, frozen=True, gc=False):
@@ -178,7 +178,7 @@ def previous_digest(last: Commit | None, batch: Batch) -> bytes:
     """Return the digest of the store's latest commit, to which the new commit `batch` will be chained.
 
     `last` is that commit, or None if the store is empty. Raise Fenced if the batch's number is not the next in
-    sequence.
+    sequence. After a restore, the batch may skip numbers if `batch.follows` is the number of `last`.
     """
     head = last.head if last else GENESIS
     if batch.number != head.number + 1 and not batch.number > batch.follows == head.number:
@@ -287,7 +287,7 @@ class Audit:
         self._events = 0
         self._problems: list[str] = []
         self._omitted_count = 0
-        self._is_whole = True
+        self._is_whole = True  # whether the log has every commit since the first, with all of its entries
 
     def add_problem(self, text: str) -> None:
         if len(self._problems) < MAX_REPORTED_PROBLEMS:
@@ -303,7 +303,7 @@ class Audit:
         where, last = f"commit {commit.number}", self._last
         previous = last.head if last else GENESIS
         expected = _commit_digest(previous.digest, commit.epoch, commit.number, commit.at_ms, commit.payload)
-        is_next = commit.number == previous.number + 1 or expected == commit.digest
+        is_next = commit.number == previous.number + 1 or expected == commit.digest  # A restore skips numbers.
         if last is not None and not is_next:
             self.add_problem(f"commits {last.number + 1} to {commit.number - 1} are missing")
         if last is not None and commit.epoch < last.epoch:

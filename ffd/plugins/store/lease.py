@@ -11,8 +11,8 @@ next epoch. Every commit checks the epoch, so a former leader cannot write.
 There are two faster ways to take over after a crash:
 
 * Some stores have a lock that is released when its process dies. A free lock allows an immediate takeover.
-* A leader can promise to start effects, such as task launches, only within a short window after each renewal. If it
-  seems to have died, a standby waits only for that window to end (docs/decisions/0022-fast-takeover.md). For example:
+* A leader can promise to start effects, such as task launches, only within a short *effect window* after each renewal.
+  If it seems to have died, a standby waits only for that window to end (docs/decisions/0022-fast-takeover.md):
 
       0.00 s  The leader sends a renewal, so it may start effects until 1.00 s.
       0.05 s  The standby sees the renewal.
@@ -145,12 +145,12 @@ class Candidate:
         """
         if row.held and (row.epoch, row.owner) == (claim.epoch, claim.owner):
             return self._row(row, claim, row.epoch)
-        lost = self._epoch != row.epoch
+        lost = self._epoch != row.epoch  # The lease's epoch belongs to another instance.
         if lost:
             self._lock.release()  # Let the new leader acquire the lock.
         expired = self._observe(row, claim.now_ms) >= (row.terms.ttl_ms or claim.ttl_ms)
         expired = expired or (is_holder_gone and self.is_overdue(row, claim))
-        # The holder stepped down but failed to release the lease.
+        # The caller itself was the holder, and stepped down but failed to release the lease.
         abandoned = not claim.epoch and row.owner == claim.owner
         if not row.held or expired or abandoned or (lost and row.locked and self._lock.acquire()):
             return self._row(row, claim, row.epoch + 1)

@@ -38,7 +38,7 @@ class MemoryDatabase:
         self.by_workflow: dict[int, list[Entry]] = {}
         self.listings: dict[int, Listing] = {}
         self.labels: dict[int, frozenset[tuple[str, str]]] = {}  # omits the workflows without labels
-        self.spec_of: dict[int, str] = {}
+        self.spec_of: dict[int, str] = {}  # the digest of each workflow's spec
         self.workflows: dict[int, bytes] = {}
         self.tasks: dict[int, dict[str, bytes]] = {}
         self.items: dict[int, dict[tuple[str, int], bytes]] = {}
@@ -147,7 +147,7 @@ class MemoryStore:
     `commit.written` and `commit.after`.
     """
 
-    _accepts_gaps = True
+    _accepts_gaps = True  # Commit numbers may jump after a restore.
 
     def __init__(self, database: MemoryDatabase | None = None, *, probe: Callable[[str], None] | None = None) -> None:
         self.is_durable = database is not None  # A database supplied by the caller outlives this store.

@@ -27,11 +27,11 @@ PUBLIC_FORMS = {form.type: form for form in FORMS.values() if form is not None}
 
 
 class Kind(NamedTuple):
-    """The rules for the settings of a built-in kind of sink.
+    """The rules for the settings of a built-in kind of sink. `NOTICES_KIND` sends users mail or Slack messages.
 
     Attributes:
         schemes: The URL scheme without TLS, and then those with TLS.
-        options: The settings that this kind takes, of those that only some kinds take.
+        options: The settings in `OPTIONS` that apply to this kind. All other settings apply to every kind.
         topic: The pattern of a valid topic.
         has_many_hosts: Whether the URL may list several servers.
         path: The pattern of a valid path and query in the URL.

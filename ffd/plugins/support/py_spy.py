@@ -56,6 +56,7 @@ def is_allowed() -> bool:
         return False
     with open("/proc/self/status", "rb") as status:
         capabilities = int(status.read().partition(b"\nCapEff:")[2].split()[0], 16)
+    # Scope 0 allows it, 1 and 2 require the capability, and 3 forbids it.
     return scope == 0 or (scope < 3 and os.geteuid() == 0 and bool(capabilities & CAP_SYS_PTRACE))
 
 

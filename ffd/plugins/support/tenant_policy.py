@@ -112,9 +112,10 @@ def with_private_scratch(spec: Spec, capabilities: Capabilities) -> Spec:
 
 
 def with_unwatched_checkpoints(spec: Spec, capabilities: Capabilities) -> Spec:
-    """Keep an implied retry from adding the task wrapper where it may not work. Return `spec` if no task changes.
+    """Mark the tasks whose checkpoint directory cannot be watched. Return `spec` itself if there are none.
 
-    The wrapper watches the checkpoint directory, and needs Python in the task's image.
+    A task with `checkpoint` but no `retry` gets an *implied* retry, for which the task wrapper watches that directory.
+    The wrapper needs Python, so it is left out if the task's image may lack that, or if the runtime cannot run it.
     """
 
     def marked(task: Task) -> Task:
@@ -184,6 +185,7 @@ def check(asked: RequestedResources, project: str, capabilities: Capabilities) -
 
 
 def may_use(offer: Offer, project: str) -> bool:
+    """Return whether the project may use the template that `offer` describes. One without `tenants` is open to all."""
     return not offer.tenants or any(is_within(project, f"{tenant}/") for tenant in offer.tenants)
 
 

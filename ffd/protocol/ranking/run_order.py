@@ -9,7 +9,7 @@
     ppo.4     none, because it failed                                 -
 
 The highest value comes first if the newest run that ranks by the output maximizes it.
-`views.listed_metrics` explains the keys. A function with the argument `say` passes its notes for the user to that.
+`views.listed_metrics` explains the keys. The argument `say` is a function that shows a note to the user.
 
 A run's *objective* is the output that its labels say to minimize or maximize. An *unranked* metric is the last report
 of a job or trial that has not succeeded. A *column* is a `TASK.OUTPUT`. To sort, call `fetch_candidates`,
@@ -35,13 +35,13 @@ MAX_SORTED_RUNS = 10_000
 NAMES_SHOWN = 10
 OUTPUT_HINT = "--regex or --tensorboard records a metric, and METRIC_min or METRIC_max needs --minimize or --maximize"
 _SUMMARY = re.compile(r"([^.]+\.[^.]+)\.(?:best|last|(?:mean|min|max)(?:_of)?)")
-_KINDS = {  # the keys that stand for a column, in order of preference, by `is_descending`
+_KINDS = {  # by `is_descending`, the suffixes of the keys that can fill a column, in order of preference
     None: ("mean", "best", "last"),
     False: ("mean", "best", "last", "min"),
     True: ("mean", "best", "last", "max"),
 }
 
-Fetch = Callable[[int, bool], Awaitable[list["WorkflowPage"]]]  # lists this many runs of the store or the archive
+Fetch = Callable[[int, bool], Awaitable[list["WorkflowPage"]]]  # takes a limit, and whether to list the archive
 Say = Callable[[str], object]
 
 
@@ -182,7 +182,10 @@ def sort_runs(pages: Sequence[WorkflowPage], column: str, is_descending: bool) -
 
 
 def note_unsorted(pages: Sequence[WorkflowPage], column: str, say: Say) -> None:
-    """Name the successful runs that lack the number, but have an objective or the name of a run that has it."""
+    """Name the successful runs that unexpectedly have no number in `column`.
+
+    A number is expected of a run that has an objective, or that shares its name with a run that has the number.
+    """
     numbered = {page.id: page.name for page in pages if is_number(value_of(page, column))}
     names = set(numbered.values())
     others = [page for page in pages if page.state == "succeeded" and page.id not in numbered]
@@ -201,7 +204,7 @@ def note_better_unranked(pages: Sequence[WorkflowPage], column: str, is_descendi
     better = []
     for page in pages:
         value = unranked_value(page, column, is_descending)
-        is_one_seed = bool(mean_mark(page, column, is_descending))  # Its sweep counts with a mean.
+        is_one_seed = bool(mean_mark(page, column, is_descending))  # One trial cannot be compared with a mean.
         if is_number(value) and sign * value < sign * first and not is_one_seed:
             better.append((sign * value, f"{page.handle} ({value:.6g})"))
     if better:

@@ -57,6 +57,7 @@ class Assumptions:
         needs = {name: _required_tasks(fields) for name, fields in tasks.items()}
         checks: dict[str, list[str]] = {name: [] for name in tasks}
         room = {name: _WHEN_BYTES - len(_own_condition(fields).encode()) for name, fields in tasks.items()}
+        # A task can check an assumption if it waits for every task that the condition reads, and its `when` has room.
         for condition, made in self._made.items():
             check, read = _check(condition, absences), set(_TASK.findall(_LITERAL.sub("", condition)))
             size = len(check.encode())
@@ -105,7 +106,7 @@ def _absences(header: Mapping[str, Any], tasks: Mapping[str, dict[str, Any]]) ->
 
 
 def _check(condition: str, absences: Mapping[str, str]) -> str:
-    """Return an expression that is true or fails. It is true if one of the values is missing."""
+    """Return an expression that is true if `condition` holds or a value in it is missing, and otherwise fails."""
     missing = [absences[name] for name in _VARIABLE.findall(_LITERAL.sub("", condition)) if name in absences]
     shown = condition.replace('"', "'")
     message = f"ffd: the workflow function assumed `{shown:.200}`, which is false; decide in `when=` or in a task"

@@ -11,7 +11,10 @@
 The workflow function runs once, on the submitter's machine, with placeholders for its parameters. The document is sent
 as JSON in which each task is on the line of the Python statement that added it, so the daemon's errors have that line.
 
-`step` adds a task to the `Draft`, the workflow being built. A *typed* task converts values by their annotations.
+`step` adds a task to the `Draft`, the workflow being built. `TaskFunction.step` and `.map` first derive the task's
+fields from the function's annotations (*hints*), in `_call`. The running task calls the function directly, through
+`with_files` if its values need wrapping, as files and pickles do, or through `with_types` if it is *typed*. A typed
+task converts its JSON values to and from the annotated types.
 Every task of such a workflow imports this module, so the modules that only build a document are imported on first use.
 """
 
@@ -291,7 +294,7 @@ class TaskFunction(Generic[P, R]):
         return self._for_arguments([*zip(inspect.signature(self._function).parameters, args), *kwargs.items()])
 
     def _for_arguments(self, arguments: list[tuple[str, Any]]) -> TaskFunction[P, R]:
-        """Return this task, typed if an argument or a result needs conversion. Other tasks keep their cache keys."""
+        """Return this task, typed only if an argument or a result needs conversion, as that changes its cache key."""
         if "typed" in self._fields:
             return self
         needs_types = self._typed_call().is_needed(arguments, has_results=self._returned is not None)
@@ -314,7 +317,11 @@ class TaskFunction(Generic[P, R]):
     def _call(
         self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]
     ) -> tuple[str, dict[str, Any]]:
-        """Return the name and the fields of a task that calls the function."""
+        """Return the name and the fields of a task that calls the function.
+
+        A file or pickle argument becomes an entry of `inputs`, and `with` gets its local path. The return annotation
+        gives `outputs` and `artifacts`. The end of `call` names the method through which the task runs.
+        """
         function = self._function
         draft = current_draft()
         from ffd.sdk._authoring.call_targets import target_of
@@ -517,6 +524,8 @@ def map_fields(
         raise AuthoringError("only one list in map() can depend on outputs", hint=PAIRING_HINT)
     for name in from_outputs:
         warn_of_crossing(name, lists)
+    # One list becomes `foreach`: the one that depends on outputs, or else the first with placeholders. The others, and
+    # all constant lists, become the `matrix`.
     for name, values in lists.items():
         kind = element_kind(values)
         if name in computed and isinstance(values, list) and any(isinstance(each, str) for each in values):
@@ -646,7 +655,7 @@ def _expects_strings(hint: Any, value: Any) -> bool:
     if origin in UNIONS:
         return any(_expects_strings(each, value) for each in arguments)
     if origin in (list, tuple, dict):
-        elements = arguments[origin is dict :] or (Any,)
+        elements = arguments[origin is dict :] or (Any,)  # without the type of a dict's keys
         return not isinstance(value, str) and any(_expects_strings(each, None) for each in elements)
     return hint not in (int, float, bool, File, type(None), Ellipsis)
 

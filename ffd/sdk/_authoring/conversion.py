@@ -100,6 +100,7 @@ def _mapping(hint: Any, value: Any, where: str, to_json: bool) -> Any:
 
 
 def _record(hint: Any, value: Any, where: str, to_json: bool) -> dict[str, Any]:
+    """Convert a dict that has the fields of a TypedDict or dataclass."""
     hints = _field_hints(_class_of(hint))
     return {key: convert(hints.get(key, Any), each, f"{where}.{key}", to_json) for key, each in {**value}.items()}
 
@@ -221,6 +222,7 @@ def _choose_member(hint: Any, value: Any) -> Any:
 
 
 def _is_json_itself(hint: Any) -> bool:
+    """Return whether a type needs no conversion, apart from its elements."""
     rule = _rule_of(hint)
     has_string_keys = _class_of(hint) not in _MAPPINGS or str in json_types(_element_hints(hint)[0])
     return rule is not None and rule.is_json and has_string_keys
@@ -243,6 +245,7 @@ def check_supported(hint: Any, where: str) -> None:
             keys = _element_hints(member)[0] if _class_of(member) in _MAPPINGS else str
             if not _rule_of(member) or (keys is not Any and json_types(keys) not in ({str}, {int})):
                 raise AuthoringError(f"ffd cannot convert {describe(member)} in {where}", hint=_SUPPORTED)
+        # Without type tags, two members of a union cannot share a JSON type, as in `Path | str`.
         if not is_json(each) and sum(len(json_types(member)) for member in members(each)) > len(json_types(each)):
             message = f"ffd cannot convert {describe(each)} in {where}, because these types look the same in JSON"
             raise AuthoringError(message, hint="annotate it with one of them")

@@ -82,7 +82,7 @@ def graph_imports(files: Mapping[str, bytes], names: Iterable[str], document: st
 
 
 def task_globals(files: Mapping[str, bytes], document: str) -> tuple[set[str], dict[tuple[str, str], ast.AST]]:
-    """Return the names that the tasks of `document` read, and the definitions of those by path and name.
+    """Return the global names that the tasks of `document` read, and their definitions by (path, name).
 
     A definition is a function, or the value in `LR = 0.1` or `SETTINGS = Settings(0.1)`. It is left out if importing
     `files` could change the variable afterwards, or if a task assigns it.
@@ -166,6 +166,7 @@ def _is_main_guard(node: ast.stmt) -> bool:
 
 
 def _statements(path: str, text: bytes, tasks: Collection[str]) -> list[_Statement]:
+    """Return the statements that run when a file is imported, without the bodies of the functions in `tasks`."""
     statements = []
     for node in _parse(text):
         if isinstance(node, (ast.Import, ast.ImportFrom)):

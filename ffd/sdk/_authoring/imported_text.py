@@ -152,7 +152,7 @@ def _stale_imports(files: dict[str, bytes], names: set[str], document: str, pref
         with contextlib.suppress(KeyError, ImportError):  # The name or its module is gone.
             origin = vars(sys.modules[resolve_name(imported.module, variables.get("__package__"))])
             copy, value = variables[imported.variable], origin[imported.name]
-            if hasattr(type(value), "with_files"):  # The graph takes a task's options.
+            if hasattr(type(value), "with_files"):  # It is an @ffd.task, so compare its options.
                 copy, value = getattr(copy, "_fields", None), value._fields
             if isinstance(value, _PLAIN_TYPES) and _ADDRESS.sub("", repr(value)) != _ADDRESS.sub("", repr(copy)):
                 return (

@@ -80,6 +80,8 @@ def _rewritten_code(path: str) -> dict[CodeType, CodeType]:
 
 
 def _linked(code: CodeType) -> CodeType:
+    """Replace `_MARKER` with the class `Operand` in the constants of `code` and of its nested functions."""
+
     def link(constant: Any) -> Any:
         if isinstance(constant, CodeType):
             return _linked(constant)

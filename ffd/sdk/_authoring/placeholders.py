@@ -230,11 +230,13 @@ _REFUSED_METHODS = (
 _DOUBTFUL_METHODS = ("lower", "lstrip", "removeprefix", "removesuffix", "replace", "rstrip", "strip")
 # The arguments with which os.path.join and shlex.quote call them, to a correct result.
 _HARMLESS_ARGUMENTS = {"startswith": "/", "endswith": "/", "replace": "'"}
-# These are right if the value lacks their argument, as the text does. The workflow checks that.
+# If neither the text nor the value contains the argument, these methods are right. The workflow checks the value.
 _SEARCH_METHODS = ("__contains__", "count", "find", "partition", "rfind", "rpartition", "rsplit", "split")
 
 
 def _guarded(name: str) -> Callable[..., Any]:
+    """Return the `str` method `name` for `Formatted`. It first adds a run-time check, refuses or warns, as above."""
+
     def method(text: Formatted, *args: Any, **kwargs: Any) -> Any:
         first = args[0] if args else None
         is_absent = type(first) is str and first not in text.value._template() and not depends_on_run(first)
@@ -276,7 +278,7 @@ class Step(Placeholder):
     """
 
     def __init__(self, name: str, fields: Mapping[str, Any], part: str = "") -> None:
-        self._name, self._fields, self._part = name, fields, part
+        self._name, self._fields, self._part = name, fields, part  # `part` is "succeeded." for `step.succeeded`, or ""
 
     def _describe(self) -> str:
         return f"the task `{self._name}`"

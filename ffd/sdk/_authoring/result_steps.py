@@ -26,7 +26,10 @@ _RESULT_METHODS = ("argmax", "argmin", "max", "min", "range", "size")
 
 
 def check_stored_lists(task: str, fields: Mapping[str, Any], returned: Any, is_role: bool) -> None:
-    """Refuse a list of files from a gang, and a list of files or pickles from a role, whose step has no types."""
+    """Refuse a return annotation with a list of files for a gang, or with a list of files or pickles for a gang role.
+
+    A role's results are read through a plain `Step`, which does not know the annotation.
+    """
     elements = [each for each in map(stored_element, parts_of(returned).values()) if each]
     if elements and is_role:
         hint = "return one directory as ffd.File, or one ffd.Pickled[list[T]]"
@@ -44,9 +47,9 @@ def element_of(container: Value, key: int | str, kind: Any, is_file: bool = Fals
 
 
 class Column(Value):
-    """The list of one part of each element of `rows`. `select` gives the part's placeholder from an element's.
+    """A placeholder for `[select(row) for row in rows]`, such as the `uri` of each artifact in a list.
 
-    Indexing it needs no loop, which is slow for a long list.
+    `column[i]` becomes `select(rows[i])`, because an expression that loops over a long list is slow.
     """
 
     def __init__(self, rows: Value, select: typing.Callable[[Value], Value]) -> None:

@@ -65,6 +65,7 @@ class TypedCall:
         returned = self._hints.get("return")
         results = parts_of(returned) if needs_adapter(returned, is_typed=False) else self._results
         hints = [*results.values(), *parts_of(returned).values()]
+        # A result needs conversion if an untyped task cannot store a value nested in it, or its own type is not JSON.
         is_lost = any(conversion.is_supported(hint) and not conversion.is_storable(hint) for hint in hints)
         return is_lost or any(conversion.is_supported(hint) and not may_be_json(hint) for hint in results.values())
 

@@ -41,7 +41,8 @@ class Results:
         ignored: For each returned value that cannot become an output, the reason why not.
         searched: Placeholders for its tasks' outputs. The daemon searches these for a name that is not declared.
         is_opaque: Whether a document cannot express the return value at all, as with an instance of a custom class.
-        positions: The elements of a returned tuple. Each is a result's name, or what the list `result` has there.
+        positions: The elements of a returned tuple, for unpacking. Each is a result's name. If the tuple is stored as
+            the list `result`, each is instead a `Value` that only gives the element's kind.
     """
 
     def __init__(self) -> None:

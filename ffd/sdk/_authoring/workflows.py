@@ -2,7 +2,11 @@
 
     trial.map(k=[5, 10])          trial: {use: {...}, matrix: {k: [5, 10]}, with: {k: "${{ matrix.k }}"}}
 
-`builder` adds the tasks. Running tasks import this module too, so it imports what only a build needs on first use.
+`Workflow._run` calls the function once, with placeholders for its parameters. Meanwhile, `builder` adds each task to a
+`Draft`, and `_as_json` then writes the document. `_build` does this for a submission, `_include` for a sub-workflow,
+and `document` for a program that wants the dict.
+
+Running tasks import this module too, so the modules that only a build needs are imported on first use.
 """
 
 from __future__ import annotations
@@ -109,7 +113,7 @@ class Workflow:
         parent = active_draft.get(None)
         if parent is None:
             self._warn_of_imports(draft, "")
-        else:  # The outputs of `ffd.step(use=...)` have no types, so it needs only the warnings.
+        else:  # The parent may pass this to `ffd.step(use=...)`, whose outputs have no types but get the warnings.
             untyped = Results()
             untyped.ignored = results.ignored
             untyped.is_opaque = results.is_opaque

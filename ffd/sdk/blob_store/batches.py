@@ -47,7 +47,7 @@ SILENCE_S, BUSY_S = 60.0, 60.0
 _BUSY = re.compile(rb"<Code>(SlowDown|ServerBusy|InternalError)")  # A proxy's own errors have the same statuses.
 
 Url = dict[str, Any]  # `url` and `headers`, as the daemon sends them
-NO_URL: Url = {"url": ""}
+NO_URL: Url = {"url": ""}  # The blob goes through the daemon.
 
 
 class _Problem(NamedTuple):
@@ -87,7 +87,7 @@ class Batches:
         """Store the blobs that the project lacks, and yield each in order once it is durable."""
         remaining = iter(uploads)
 
-        def next_batch() -> list[tuple[Upload, Url | None]]:
+        def next_batch() -> list[tuple[Upload, Url | None]]:  # None for a blob that needs no upload
             batch = list(islice(remaining, BATCH_COUNT))
             missing = self._find_missing(batch) if batch else {}
             return [(upload, missing.pop(upload.digest, None)) for upload in batch]
@@ -175,7 +175,7 @@ class Batches:
         return upload
 
     def _receive(self, digest: str, url: Url) -> bytes:
-        failures, doubt = 0, ""
+        failures, doubt = 0, ""  # `doubt` says what was wrong with the bucket's answer, if the blob may be to blame
         while self._may_use(url):
             data, problem = self._request("GET", url, None)
             if not problem and hashlib.sha256(data).hexdigest() == digest:

@@ -72,10 +72,11 @@ class BlobClient:
         self._lock = threading.Lock()
         self._connections = UpgradingPool(MAX_BLOB_BYTES, DAEMON_COUNT + 1)
         self._uploads = UploadWindow(DAEMON_COUNT, SILENCE_S)
-        self._keepers_count = 0
-        self._notice_ms = 0  # how often a request says that it still waits; 0 for never
-        self.pause_after: Callable[[Refusal], bool] = lambda refusal: False  # returns whether to try again
-        self.retries_when_full = True  # otherwise, `pause_after` decides at once
+        self._keepers_count = 0  # the `keeping_connections` blocks that are open
+        self._notice_ms = 0  # how often a request prints that it is still waiting; 0 for never
+        # A caller's hook for each refusal. It may wait, and returns whether to try the request again.
+        self.pause_after: Callable[[Refusal], bool] = lambda refusal: False
+        self.retries_when_full = True  # If false, a full blob store is a refusal, which goes to `pause_after` at once.
         self.batches = Batches(self, allows_plaintext=not is_tls(home))
 
     @classmethod
@@ -91,7 +92,7 @@ class BlobClient:
 
     @classmethod
     def for_program(cls) -> BlobClient:
-        """Create a task's client for a transfer that blocks its program, and so counts for no progress timeout.
+        """Create a client for a task's program. While it waits, it prints notices that postpone the progress timeout.
 
         The task wrapper must not use it, because a transfer beside the program would hide that the program hangs.
         """

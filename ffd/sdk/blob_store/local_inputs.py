@@ -30,7 +30,7 @@ from ffd.sdk.snapshots.tree import size_text
 from ffd.sdk.task_api.lines import notice
 
 MAX_LOCAL_INPUTS = 10_000  # as many stored artifacts as a workflow may name
-_MARKED = re.compile(rf'(?<!\\)"{LOCAL_SCHEME}(?:[^"\\]|\\.)*"')  # a JSON string
+_MARKED = re.compile(rf'(?<!\\)"{LOCAL_SCHEME}(?:[^"\\]|\\.)*"')  # a *marked* path: a JSON string such as "ffd-local:a"
 
 
 class Request(NamedTuple):

@@ -124,6 +124,7 @@ def upload_entries(
     hashed twice: in chunks, and as a whole.
     """
     with file_errors("read", root):
+        # A *plain* file is stored as one blob: it is not executable, fits in a chunk and does not look like a manifest.
         total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
 
         def contents() -> Iterator[bytes]:

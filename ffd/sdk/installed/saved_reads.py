@@ -53,7 +53,8 @@ def _remove_if_empty(directory: str, owner_pid: int) -> None:
 def with_saved_state(calls: Calls, config: Config) -> Calls:
     """Return a client that also reads without a daemon, or `calls` if only its daemon can answer.
 
-    A lasting daemon may have another database, so a client that has found one waits for it during a restart.
+    A daemon that is not temporary may use another database than the state directory's. If such a daemon is listening,
+    the client therefore keeps to it, and waits for it during a restart.
     """
     if not has_state(config):
         return calls

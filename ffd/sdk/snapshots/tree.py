@@ -160,12 +160,12 @@ class Tree:
         self._exclude, self._include = [Pattern(text) for text in exclude], [Pattern(text) for text in include]
         self._document = document
         self._checkpoints = frozenset(checkpoints)
-        self._script_directories: set[str] = set()
+        self._script_directories: set[str] = set()  # the checkpoint directories that have scripts of their own
         self._added = _listed_files(self.root, ADDED_LIST) if is_repeat else frozenset()
         restored = {_git_key(path) for path in _listed_files(self.root, RESTORED_LIST)}
         self._restored = restored | _parents(restored)
         self._links: dict[str, str] = {}
-        self._hidden_in_home = os.path.join(home_directory(), ".")
+        self._hidden_in_home = os.path.join(home_directory(), ".")  # the prefix of paths such as ~/.ssh
         known = _known_to_git(self.root, "") if repository_of(self.root) else None
         self.is_managed_by_git = known is not None
         self.commit = "" if known is None else _commit(self.root)
@@ -214,7 +214,7 @@ class Tree:
         return tuple(sorted(paths, key=lambda path: (path.rstrip("/").count("/"), not path.endswith("/"), path)))
 
     def _visit(self, visit: _Visit) -> list[_Visit]:
-        """Sort the entries of one directory, and return the subdirectories to visit."""
+        """Decide which entries of one directory are sent, and return the subdirectories to visit."""
         prefix, inherited = visit.prefix, visit.inherited
         with os.scandir(os.path.join(self.root, prefix)) as listing:
             entries = list(listing)

@@ -153,7 +153,7 @@ class Link:
                 delay_s = delay_after(error, next(delays))
                 self._record_failure(error)
                 if self._clock.now_s() + delay_s > deadline_s:
-                    self.away = self.away or can_retry
+                    self.away = self.away or can_retry  # A call that had time for only one try proves no outage.
                     raise
                 await self._clock.sleep(delay_s)
             else:

@@ -104,21 +104,21 @@ class Live:
         self._pending = PendingCheckpoint(env.spool_dir, env.rank)
         self._thread = thread or LoopThread("ffd-sdk")
         self._was_active = False  # whether user code has called the SDK since the last heartbeat
-        self._has_called = False  # the same since the last `WAITING_NOTICE`
+        self._has_called = False  # whether it has called the SDK since `WAITING_NOTICE` was last printed
         self._awaited: set[Future[Any]] = set()  # the calls for which user code is waiting
         self._reports: deque[tuple[Progress, int]] = deque()  # each with its time in nanoseconds
         self._has_announced_reports = False  # whether the background thread was notified of `_reports`
         # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._progress: Progress | None = None  # None once the daemon has the latest report and all points
         self._points = PointBuffer(env.restart)
-        self._schedule = ReportSchedule()
+        self._schedule = ReportSchedule()  # Its `is_kept` is false if the daemon discards this process's reports.
         self._is_in_heartbeat = False
         self._inputs: Inputs | None = None
         self._barrier_uses: dict[str, int] = {}
         self._passed_barrier = ""
         self._open_barriers_count = 0
         self._queued_checkpoint = ""  # the latest value that was saved with `wait=False`
-        self._queued_count = 0
+        self._queued_count = 0  # how many values were saved with `wait=False`
         self._warned_of_rejection = False
         self._thread.post(self._create_primitives)
         self._background = self._thread.submit(self._run_background_loops())
@@ -357,7 +357,10 @@ class Live:
                 notice(WAITING_NOTICE)
 
     async def _probe_loop(self, interval_s: float) -> None:
-        """Tell a barrier that waits for a replica from one that waits for the daemon. A read is no activity."""
+        """Check that the daemon answers while a barrier is open, so that `_notice_loop` can report an outage.
+
+        The probe reads the checkpoint, because a read does not count as activity for the task's timeouts.
+        """
         while not self._link.superseded:
             await self._clock.sleep(interval_s)
             if self._open_barriers_count:
@@ -401,7 +404,7 @@ class Live:
         return self._progress is not None and self._schedule.is_due(self._points, self._clock.now_s())
 
     async def _heartbeat_loop(self) -> None:
-        took_s: float | None = 0.0
+        took_s: float | None = 0.0  # how long the daemon held the last heartbeat, or None if that failed
         while not self._link.superseded:
             await self._deliver_checkpoint()
             if took_s is None or took_s < HEARTBEAT_S:

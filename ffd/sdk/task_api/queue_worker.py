@@ -7,7 +7,7 @@ The daemon hands out positions. Each worker sorts the values by their JSON text,
 and a digest shows that they have the same values. One request reports a value as done and takes the next.
 
 The daemon needs a value's label before the function starts, because a program that hangs or crashes could not send it
-later. So each request has the labels of the values that are likely to come next. Any other takes a second request.
+later. So each request has the labels of the values that are likely to come next. Other labels take a second request.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Worker(Generic[T]):
         self._label = lru_cache(2 * MAX_NEXT_LABELS_COUNT)(self._make_label)  # Requests overlap; values can be large.
         self._failed: list[int] = []  # the positions that `keep_going` has passed over
         self._last_exception = ""
-        self._reason_to_give_up = ""
+        self._reason_to_give_up = ""  # why the daemon hands this worker no more values despite `keep_going`
         self._request = {
             "keeps_going": bool(keeps_going),
             "skips_spare_workers": bool(skips_spare_workers),

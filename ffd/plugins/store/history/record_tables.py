@@ -95,7 +95,7 @@ class RecordTable:
             for prefix in prefixes
         ]
         self._patterns = [re.compile(re.sub(r"{(\w+)}", _column_pattern, prefix)) for prefix in prefixes]
-        self._roots = [prefix.partition("{")[0] for prefix in prefixes]
+        self._roots = [prefix.partition("{")[0] for prefix in prefixes]  # the text before the first column
 
     def row_of(self, name: str, value: bytes) -> Row | None:
         """Return the row for a primary record, or None if the record is malformed and so must stay as it is."""
@@ -153,7 +153,8 @@ class RecordTable:
         """Return the lowest ID that does not sort before `text` in a name."""
         if not self._id_digits:
             return text
-        if (exact := self.id_of(text.removesuffix("\x01"))) is not None:  # the usual bounds, without a search
+        # The usual bounds need no search. They are an ID, or an ID and "\x01", which means "after this ID".
+        if (exact := self.id_of(text.removesuffix("\x01"))) is not None:
             return min(MAX_ID, int(exact) + text.endswith("\x01"))
         return bisect_left(range(MAX_ID), text, key=self._id_text)
 

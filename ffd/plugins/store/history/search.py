@@ -39,7 +39,7 @@ _decode_labelled = msgspec.msgpack.Decoder(_Labelled).decode
 
 
 def end_key(ended_at_ms: int) -> bytes:
-    """Return the index key of an end time. These keys sort by time. One that a retry outdates is harmless."""
+    """Return the index key of an end time. These keys sort by time. An old key that a retry leaves is harmless."""
     return END_PREFIX + max(0, ended_at_ms).to_bytes(8, "big")
 
 
@@ -66,7 +66,10 @@ def archived_keys(rows: Iterable[Row]) -> list[Row]:
 
 
 async def search_stored(db: Reader, query: ListQuery) -> list[Listing] | None:
-    """Return the matching workflows, newest first. Return None if the query needs no keys, or some are missing."""
+    """Return the matching workflows, newest first. Return None if the caller must list them without the inverted index.
+
+    That is so if the query has neither labels nor a period, or if the migration has yet to index all workflows.
+    """
     if not (query.labels or query.since_at_ms or query.until_at_ms) or not await is_migrated(db, "workflows"):
         return None
     rows = await _Search(db, query, is_archive=False).run(LISTING_COLUMNS)
@@ -77,14 +80,14 @@ async def search_stored(db: Reader, query: ListQuery) -> list[Listing] | None:
 
 
 async def search_archive(db: Reader, query: ListQuery) -> list[Listing] | None:
-    """Implement the method of `SupportsHistoryTables`."""
+    """Return the matching archived workflows, newest first, or None if the migration has yet to index them all."""
     if not await is_migrated(db, "archived"):
         return None
     return [decode_archived(row).listing for (row,) in await _Search(db, query, is_archive=True).run("row")]
 
 
 async def archived_without_labels(db: Reader, before: int, limit: int) -> list[int]:
-    """Implement the method of `SupportsHistoryTables`."""
+    """Return the highest IDs below `before` of the archived workflows whose labels are not in the index."""
     return [workflow for (workflow,) in await db.fetch(_WITHOUT_LABELS.select(limit), before)]
 
 
@@ -103,10 +106,13 @@ class _Walk(NamedTuple):
             WHERE {self.condition} AND {self.column} < ? ORDER BY 1 DESC LIMIT {count:d}"""
 
 
+# The index lacks the labels of these archived workflows, so they pass every label filter.
 _WITHOUT_LABELS = _Walk("archived", "id", "has_labels = 0")
 
 
 class _Search:
+    """One search of the stored workflows or of the archive. `run` follows the steps in the module's docstring."""
+
     def __init__(self, db: Reader, query: ListQuery, is_archive: bool) -> None:
         self._db = db
         self._query = query
@@ -188,6 +194,7 @@ class _Search:
         return min(indexes, key=lambda index: max(reached[walks.index(walk)] for walk in index))
 
     async def _precedes_period(self, workflow: int) -> bool:
+        """Return whether the workflow was submitted before the query's period began."""
         sql = f"SELECT 1 FROM ffd.{self._table} WHERE id = ? AND accepted_at_ms < ?"
         return bool(await self._db.fetch(sql, workflow, self._query.since_at_ms))
 

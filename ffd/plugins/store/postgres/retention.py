@@ -4,7 +4,7 @@
 2. `drop_weeks` drops the weekly history partitions that no remaining workflow needs.
 3. `remove_slice` and `trim_slice` delete the rest row by row.
 
-`delete` runs these steps in order.
+`delete` runs these steps in order. A workflow that is *unlisted*, or *marked for deletion*, has passed step 1.
 
 `drop_weeks` opens its own transactions, and the other steps run in the caller's transaction. They lock the `fence`
 row, which every commit also locks. Deletion therefore cannot race with a commit that reopens a finished workflow for a
@@ -143,7 +143,7 @@ async def _drop_partition(db: Connection, table: str, week: int) -> None:
         await db.execute(schema.FENCE)
         await db.execute(LOCK)
         if table == "story":
-            await db.execute(schema.KEEP, week)
+            await db.execute(schema.KEEP, week)  # Move the week's cluster-wide events to a lasting partition.
         await db.execute(schema.DROP_WEEK.format(table=table, week=week))
 
 

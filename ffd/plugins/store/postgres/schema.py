@@ -19,7 +19,8 @@ LAST_NUMBER = 2**63 - 1  # The highest possible commit number.
 KEPT_WEEK = -1  # The partition that preserves non-workflow events after their week is dropped.
 HISTORY = ("commits", "story")  # The partitioned tables.
 
-# Unlike the first statement, CREATE SCHEMA IF NOT EXISTS needs a privilege on the database even if the schema exists.
+# The first statement avoids CREATE SCHEMA IF NOT EXISTS, which needs a privilege even if the schema exists.
+# `leaving` lists the expired workflows whose remaining rows are still being deleted (see `retention`).
 TABLES = f"""
 DO $$ BEGIN IF to_regnamespace('ffd') IS NULL THEN CREATE SCHEMA ffd; END IF; END $$;
 CREATE TABLE ffd.commits(
@@ -115,7 +116,8 @@ def _history_put(table: str) -> tuple[tuple[str, ...], str]:
     return HISTORY_TYPES[table], f"INSERT INTO ffd.{table} SELECT new.* FROM gate, {{new}} {conflict}"
 
 
-# The optional parts of a commit, as (column types, statement). Each column is passed as an array.
+# The optional parts of a commit, as (column types, statement). Each column is passed as an array. `{new}` stands for
+# the table of those arrays, whose columns are named c1, c2 and so on.
 _PUTS = {
     "specs": (("text", "bytea"), "INSERT INTO ffd.specs SELECT new.* FROM gate, {new} ON CONFLICT DO NOTHING"),
     "workflows": (
@@ -259,13 +261,15 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
     AND ended_at_ms + keep_ms <= $1 ORDER BY ended_at_ms + keep_ms, id LIMIT $2"""
 LISTINGS = f"{LISTING} WHERE id = ANY($1::bigint[])"
-# The limit of 256 KiB for the definition and the events, which include all outputs, bounds the memory of a bulk read.
+# Selects those of the workflows $1 that have at most $2 rows in each table. The limit of 256 KiB for the definition
+# and the events, which include all outputs, bounds the memory of a bulk read.
 SMALL_WORKFLOWS = """SELECT id, spec, row FROM ffd.workflows x WHERE id = ANY($1::bigint[])
     AND NOT EXISTS (SELECT 1 FROM ffd.tasks WHERE workflow = x.id LIMIT 1 OFFSET $2)
     AND NOT EXISTS (SELECT 1 FROM ffd.items WHERE workflow = x.id LIMIT 1 OFFSET $2)
     AND NOT EXISTS (SELECT 1 FROM ffd.story WHERE workflow = x.id LIMIT 1 OFFSET $2)
     AND (SELECT length(row) FROM ffd.specs WHERE digest = x.spec) + (SELECT sum(size) FROM (
         SELECT length(events) AS size FROM ffd.story WHERE workflow = x.id LIMIT $2) e) <= 262144"""
+# Selects those of the workflows $1 that still have the end times $2, and so have not been retried.
 UNCHANGED = """SELECT id FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS asked(id, ended_at_ms, place)
     JOIN ffd.workflows USING (id, ended_at_ms) WHERE NOT live ORDER BY place"""
 UNLIST = """WITH gone AS (DELETE FROM ffd.workflows WHERE id = ANY($1::bigint[]) RETURNING id, spec)

@@ -58,7 +58,7 @@ WRITE_S = 30.0  # Timeout for a commit or one retention transaction.
 READ_S = 15.0  # Kept short so that clients of a disconnected leader soon look for the new leader.
 LOAD_S = 600.0  # Timeout for `load` and `verify`.
 TAKEOVER_S = 6.0  # Timeout for taking the lease, which may have to wait for the idle timeout of a hung leader.
-COPY_S = 7 * 86_400.0
+COPY_S = 7 * 86_400.0  # Timeout for `pages` and `fill`, which read and write a copy of the whole store.
 RENEWAL_PART, RENEWAL_S = 0.3, 0.5  # Lease renewal timeout: the fraction of the TTL, and the minimum.
 LOOP_EVENTS_COUNT = 2_000  # Commits with more events than this are encoded in a thread.
 AUDIT_PAGE_COUNT = 500  # Number of commits that `verify` reads at a time.
@@ -94,7 +94,7 @@ class PostgresStore:
         accept_loss: Run as the leader or a standby even if the database has lost commits.
     """
 
-    is_shared = _accepts_gaps = True
+    is_shared = _accepts_gaps = True  # Several machines may use it, and commit numbers may jump after a restore.
 
     def __init__(self, settings: PostgresSettings, state_dir: Path | str, *, accept_loss: bool = False) -> None:
         self._server = server = Server(settings)
@@ -103,12 +103,12 @@ class PostgresStore:
             ManagedConnection(server),
             ConnectionPool(server, READERS_COUNT),
         )
-        self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")
+        self._mark = HighWater(Path(state_dir).absolute() / "high-water-postgres")  # The file behind `_high_water`.
         self._high_water = HighWaterTracker(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
         self._liveness = LivenessProbe()
-        self._effect_window_ms = 0
+        self._effect_window_ms = 0  # See `lease.Terms`.
         self._locked_session: tuple[Connection, int] | None = None  # The connection that has the lock for an epoch.
         self._format = 0  # The database's last known format version.
         self._partitions = tables.Partitions()
@@ -324,7 +324,7 @@ class PostgresStore:
         last = await last_commit(db)
         if last is not None and event_log.is_already_committed(last.commit, batch, entries):
             return last
-        event_log.previous_digest(last.commit if last else None, batch)
+        event_log.previous_digest(last.commit if last else None, batch)  # This raises if the batch is out of sequence.
         written = await self._write(db, batch, entries, last, max(week, last.week if last else 0))
         if written is None:
             raise Unavailable(f"{self._server.name} did not accept commit {batch.number}")
@@ -365,6 +365,7 @@ class PostgresStore:
         return await self._run_shielded(self._migrate(lease))
 
     async def _migrate(self, lease: Lease) -> bool:
+        """Move a limited number of rows into the history tables, and return whether there was anything to do."""
         async with self._readers.acquire() as link, link.transaction(WRITE_S) as db:
             epoch = await db.fetchval(schema.FENCE)
             if epoch != lease.epoch:

@@ -79,6 +79,7 @@ PUT_COMMIT = "INSERT INTO commits VALUES(?, ?, ?, ?, ?, ?)"
 LEASE = """SELECT epoch, owner, address, renewals, held, locked, (SELECT coalesce(max(number), 0) FROM commits)
     FROM lease"""
 PUT_LEASE = "UPDATE lease SET epoch = ?, owner = ?, address = ?, renewals = ?, held = ?, locked = ?"
+# Each commit checks this epoch, which keeps a former leader from writing.
 FENCE = "SELECT epoch, (SELECT max(number) FROM commits) FROM lease"
 # In the column `owner`, a tab and the lease's terms follow the name (see `lease.encode_holder`).
 RELEASE = """UPDATE lease SET held = 0
@@ -134,7 +135,8 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
     AND ended_at_ms + keep_ms <= ?1 ORDER BY ended_at_ms + keep_ms, id LIMIT ?2"""
 LISTINGS = f"{LISTING} WHERE id IN (SELECT value FROM json_each(?1))"
-# The limit of 256 KiB for the definition and the events, which include all outputs, bounds the memory of a bulk read.
+# Selects those of the workflows ?1 that have at most ?2 rows in each table. The limit of 256 KiB for the definition
+# and the events, which include all outputs, bounds the memory of a bulk read.
 SMALL_WORKFLOWS = """SELECT id, spec, row FROM workflows x WHERE id IN (SELECT value FROM json_each(?1))
     AND NOT EXISTS (SELECT 1 FROM tasks WHERE workflow = x.id LIMIT 1 OFFSET ?2)
     AND NOT EXISTS (SELECT 1 FROM items WHERE workflow = x.id LIMIT 1 OFFSET ?2)

@@ -34,7 +34,10 @@ STEPS_COUNT = 10_000  # SQLite instructions between checks for cancellation
 
 
 class EarlierMark(HighWater):
-    """The high-water mark as it was before a snapshot was taken. A running daemon raises the file beyond it."""
+    """The high-water mark, which is the highest commit known to be durable, as it was before a snapshot was taken.
+
+    A running daemon keeps raising the mark in the file, which would make the snapshot seem to have lost commits.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)

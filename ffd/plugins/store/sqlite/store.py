@@ -57,7 +57,7 @@ class SqliteStore:
         tidy_ms: The interval between high-water mark updates and WAL checkpoints.
     """
 
-    _accepts_gaps = True
+    _accepts_gaps = True  # Commit numbers may jump after a restore.
 
     def __init__(
         self,
@@ -235,6 +235,7 @@ class SqliteStore:
         return await self._remove_unlisted(await self._write(retention.unlist_unchanged, self._writer, listings))
 
     async def _remove_unlisted(self, workflows: list[int]) -> list[int]:
+        """Delete the rows of all workflows that are marked for deletion, in small transactions. Return `workflows`."""
         for remove in (retention.remove_slice, retention.trim_slice):
             while await self._write(remove, self._writer):
                 pass
