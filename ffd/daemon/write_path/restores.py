@@ -11,7 +11,8 @@ is recorded and ends the term, so that only recovery ever handles one. See docs/
 
 Recovery calls `Restores.check`. During the term, `committed` advances the mark, and `run` writes it. The *lineage* is
 the database's record of its restores. The *high-water file* in the state directory has the latest commit number.
-*Consent* is the operator's statement that commits were lost, which is kept in a file.
+*Consent* is the operator's statement that commits were lost, which is kept in a file. `head` is always the number of
+the database's latest commit.
 """
 
 from __future__ import annotations
@@ -232,6 +233,7 @@ class Restores:
         if self._runtime is not None and self._writers:  # its mark can lag, or be missing
             for attempt in filter(partial(_is_ahead, state), held):
                 loss.add(self._runtime.name, Mark(commit=head + 1, next_workflow=attempt.workflow + 1))
+        # With evidence of a loss, skip all counters. If the database merely may be a copy, skip only commit numbers.
         entries = []
         if lineage.pending or loss.places or is_new_consent or (head and lineage.unchecked and self._was_copied()):
             entries.append(Entry(self._begin_after(loss, head, sorted(held), store_id), None))
@@ -245,7 +247,7 @@ class Restores:
     def _note_places(self) -> bool:
         """Record this daemon's places, and return whether earlier daemons had others.
 
-        Those count as unchecked, because this daemon's commits could pass their marks and thereby hide a restore.
+        The other places become `unchecked`, because this daemon's commits could pass their marks and hide a restore.
         """
         lineage, own = self.lineage, {writer.place.name for writer in self._writers}
         if self._deps.sink_types:
@@ -273,6 +275,7 @@ class Restores:
             self._warn(writer, error)
 
     async def _read(self, place: MarkPlace, loss: Loss) -> None:
+        """Read a place's mark, and add it to `loss` if it is ahead of the database or belongs to another one."""
         mark, lineage = await read_mark(place, self.lineage.id), self.lineage
         commit, next_workflow = lineage.unchecked.pop(place.name, self._initial)
         if mark.database != lineage.id or (mark.commit > commit and not self._is_skipped(mark)):
@@ -293,6 +296,7 @@ class Restores:
         self.lineage.gaps = (*self.lineage.gaps, (head, self.first_commit))[-MAX_GAPS_COUNT:]
 
     def _begin_after(self, loss: Loss, head: int, held: Sequence[AttemptId], store_id: str) -> CommitsLost:
+        """Record a loss in the lineage, and return the input that makes the core skip the lost IDs and numbers."""
         deps, lineage, known = self._deps, self.lineage, self._mark
         self._skip_commits(head, loss.commit)
         lineage.pending = None
@@ -384,6 +388,7 @@ class Restores:
         writer.problem = ""
 
     async def _check_late(self, place: MarkPlace) -> None:
+        """Read a mark that recovery could not reach, and record any loss. If that fails, the place stays unchecked."""
         lineage, loss = self.lineage, Loss(*self._initial)
         since = lineage.unchecked[place.name]
         await self._read(place, loss)

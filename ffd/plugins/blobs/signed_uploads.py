@@ -3,8 +3,8 @@
 obstore signs only the host, so its upload URL accepts any bytes. `bind` signs it again (AWS Signature Version 4) with
 the content's length and SHA-256 as headers. Compatible servers differ in what they do with those headers, and some
 ignore the checksum. The daemon therefore hands out upload URLs only after the server has refused each of `MISUSES`,
-and also each of `SIZE_MISUSES` if projects have a quota. With `blobs.unchecked_uploads`, refusing `COPY_MISUSE`,
-which could read another project's objects, is enough.
+and also each of `SIZE_MISUSES` if projects have a quota. With `blobs.unchecked_uploads`, the server only has to refuse
+`COPY_MISUSE`, which could read another project's objects.
 """
 
 from __future__ import annotations
