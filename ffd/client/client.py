@@ -106,8 +106,8 @@ class Client(
     you pass your own as `key`.
 
     A `ref` argument identifies a workflow. It can be a handle such as `train.3`, a numeric ID, `train@TAG` or
-    `train@succeeded`. A name, its prefix and `@latest` select your newest run. If you have none, only a read selects
-    another user's. If the client has a project, names are looked up in that project.
+    `train@succeeded`. A name, its prefix and `@latest` select your newest run. To change another user's run, give
+    its handle or ID. If the client has a project, names are looked up in that project.
 
     If you stop reading from an async iterator early, close it, for example with `contextlib.aclosing`.
     """

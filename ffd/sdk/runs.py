@@ -66,7 +66,7 @@ def run(ref: str | int) -> Run:
 
     Args:
         ref: A handle such as `"llm.42"`, a numeric ID, `"llm@prod"` for a tag, or `"llm@succeeded"`. A name, its prefix
-            and `"@latest"` select your newest run. If you have none, you get another user's, which you can only read.
+            and `"@latest"` select your newest run. To change another user's run, give its handle or ID.
 
     Raises:
         Refusal: If no workflow matches, or the reference is ambiguous.

@@ -151,7 +151,7 @@ def test_names_and_tags_follow_a_model_through_concurrent_moves_and_restarts(see
                         continue
                     assert await locate(ref) == matches[0].id
                     assert matches[0].by == user or matches[0].by in notes[0]
-                    if "@" in ref or own:
+                    if matches[0].by == user:
                         assert await locate(ref, to_change=True) == matches[0].id
                     else:
                         assert (await refusal_of(locate(ref, to_change=True))).code == "conflict"

@@ -71,6 +71,7 @@ def test_a_team_tags_a_model_reads_it_and_moves_the_tag(team) -> None:
     assert bo.run("eval.yaml")["after"] == "lm.1"
     assert "has the tag prod" in ana("rm", "lm.1", "--yes", code=7).stderr
 
+    assert "to act on that run, write lm.2" in ana("retry", "lm@succeeded", code=7).stderr
     assert bo("set", "lm@succeeded", "tag=prod").stdout == "lm@prod is lm.2 (it was lm.1)\n"
     assert "tag=prod previous=lm.1" in team["owner"]("audit").stdout
     assert "tag prod removed by bo" in ana("events", "lm.1").stdout
@@ -88,11 +89,13 @@ def test_python_reads_a_colleagues_run_by_name_but_changes_it_only_by_number(tea
         lambda: run.repeat(keep_checkpoints=True),
     )  # fmt: skip
     for change in changes:
-        with pytest.raises(Refusal, match="no run of yours"):
+        with pytest.raises(Refusal, match="belongs to another user"):
             change()
     ana.run("py").tag("prod")
     assert run.tags == ["prod"]
-    bo.run("py@prod").cancel()
+    with pytest.raises(Refusal, match=r"'py@prod' means py\.1, which belongs to another user"):
+        bo.run("py@prod").cancel()
+    bo.run("py.1").cancel()
     bo.run("py.1").untag("prod")
     assert (run.wait().state, run.tags) == ("cancelled", [])
 
@@ -133,7 +136,7 @@ def test_a_tag_survives_a_failover_a_backup_and_a_restore(tmp_path: Path, store:
         leader.kill()
     try:
         anyio.run(standby.says, '"loaded"')
-        assert "lm@prod means lm.2" in ask(standby, "describe", "lm@prod")
+        assert ask(standby, "describe", "lm@prod").split()[:2] == ["Workflow:", "lm.2"]
         ask(standby, "backup", "create", str(tmp_path / "backup"))
     finally:
         standby.stop()
@@ -156,6 +159,6 @@ def test_an_older_database_gets_the_indexes_and_needs_no_daemon_for_a_tag(tmp_pa
     with closing(sqlite3.connect(database)) as db:
         db.executescript("".join(f"DROP INDEX {name};" for name in INDEXES))
     assert "lm@prod is lm.1" in command(tmp_path, "set", "lm", "tag=prod")[1]
-    assert "lm@prod means lm.1, which is yours" in command(tmp_path, "describe", "lm@prod")[1]
+    assert command(tmp_path, "describe", "lm@prod")[1].split()[:2] == ["Workflow:", "lm.1"]
     with closing(sqlite3.connect(database)) as db:
         assert {name for (name,) in db.execute("SELECT name FROM sqlite_master")} >= INDEXES.keys()

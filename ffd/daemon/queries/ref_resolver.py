@@ -6,8 +6,8 @@
     lm@succeeded      the newest successful run of `lm`, of any user
     lm@prod           the run of `lm` that has the tag `prod`, of any user
 
-If the caller has no run of a name, a read selects another user's, and a change is refused. A change is also refused if
-the name matches in several projects, where a read selects the newest run.
+If the caller has no run of a name, a read selects another user's. A change of another user's run needs its handle or
+ID. A change is also refused if the name matches in several projects, where a read selects the newest run.
 
 Active workflows are looked up in an index that is updated after each commit, and finished workflows in the store. The
 latest run numbers of the recently used names are in memory, and the others in records. Spelling suggestions come only
@@ -182,7 +182,7 @@ class RefResolver:
         to_change: bool = False,
         in_one_project: bool = False,
     ) -> int:
-        """Return the ID of the workflow that `text` refers to, and note whose it is unless the user must know that.
+        """Return the ID of the workflow that `text` refers to, and note whose it is if it is another user's.
 
         Args:
             text: The reference, such as `etl.3`, `etl` or `etl@prod`.
@@ -205,7 +205,11 @@ class RefResolver:
                 workflow = await self._succeeded(name, text, projects, in_one_project)
             else:
                 workflow = await self._tagged(name, selector, text, projects)
-            _note_owner(text, await self.owner(workflow), user)
+            owner = await self.owner(workflow)
+            if user and owner.by not in ("", user):
+                if to_change:
+                    raise _not_own(f"{text!r} means {owner.handle}, which belongs to {owner.by}", owner.handle)
+                _note_owner(text, owner)
             return workflow
         own = await self._newest(ListQuery(name=name, by=user), text, projects, in_one_project) if user else None
         newest = own or await self._newest(ListQuery(name=name), text, projects, in_one_project)
@@ -213,8 +217,10 @@ class RefResolver:
             raise self._not_found(text, projects)
         if user and newest.by not in ("", user):
             if to_change:
-                raise _not_own(text, newest)
-            _note_owner(text, Owner(newest.project, _handle(newest), newest.by), user)
+                handle = _handle(newest)
+                message = f"{text!r} matches no run of yours, and the newest match, {handle}, belongs to {newest.by}"
+                raise _not_own(message, handle)
+            _note_owner(text, Owner(newest.project, _handle(newest), newest.by))
         return newest.workflow
 
     async def resolve_awaited(self, text: str, project: str, user: str) -> int:
@@ -412,15 +418,12 @@ def _candidate(listing: Listing) -> Candidate:
     return Candidate(listing.workflow, _handle(listing), listing.project)
 
 
-def _note_owner(text: str, owner: Owner, user: str) -> None:
-    whose = "is yours" if owner.by == user else f"belongs to {owner.by}"
-    notes.add(f"{text} means {owner.handle}, which {whose}")
+def _note_owner(text: str, owner: Owner) -> None:
+    notes.add(f"{text} means {owner.handle}, which belongs to {owner.by}")
 
 
-def _not_own(text: str, newest: Listing) -> Refusal:
-    message = f"{text!r} matches no run of yours, and the newest match, {_handle(newest)}, belongs to {newest.by}"
-    hint = f"to act on that run, write {_handle(newest)}"
-    return Refusal(message, code="conflict", field="ref", hint=hint)
+def _not_own(message: str, handle: str) -> Refusal:
+    return Refusal(message, code="conflict", field="ref", hint=f"to act on that run, write {handle}")
 
 
 def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:
