@@ -67,7 +67,10 @@ def approve(workflow: int, task: str) -> Approve:
 
 
 class UncachedBehaviour(Behaviour, frozen=True, gc=False):
-    """The behavior of an attempt whose result must stay out of the cache, because its inputs are made up."""
+    """The behavior of an attempt whose result must stay out of the cache, because its inputs are made up.
+
+    Its exit reports an edited file, which makes the core skip the cache.
+    """
 
 
 class _RunningAttempt(msgspec.Struct, gc=False):
@@ -361,6 +364,7 @@ class World:
         """Append an exit report for each replica of an attempt that has finished or was stopped."""
         del self._running[attempt]
         now_ms, behavior, signal = self.now_ms, running.behaviour, running.signal
+        # Saved progress outlasts a stop, and with periodic checkpoints also a failure. Otherwise, discard it.
         if self._checkpointed_ms and not signal and not (behavior.exit_code and self._checkpoint_every_ms):
             self._checkpointed_ms.pop((attempt.workflow, attempt.task, attempt.item), None)
         roles = running.roles

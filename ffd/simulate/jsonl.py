@@ -71,6 +71,7 @@ class _Reader:
         self.workload = Workload(begins_with_first=True)
         self._declare_durations = knows
         self._first_ms = -1  # submission time of the first workflow
+        # For each distinct workflow, its index from `Workload.add_template` and its `Durations.slots`.
         self._templates: dict[bytes, tuple[int, dict[str, tuple[int, int]]]] = {}
 
     def read(self, line: str, number: int) -> None:

@@ -144,7 +144,7 @@ class Recorder:
         self.end_ms = world.now_ms  # the last time that an attempt or item ended
         self.tenants: dict[str, Tenant] = {}
         self.total = Tenant("", self.begin_ms)
-        self.sizes: dict[int, Distribution] = {}
+        self.sizes: dict[int, Distribution] = {}  # wait times, by the upper bound of the gang's size class
         self.capacity = Series(self.begin_ms)
         self.unit = ""  # "GPU", or "slot" if the cluster has no GPUs
         self.bars: list[tuple[int, int, Bar]] = []  # a heap of (GPU time, tie-breaker, bar), with the smallest first
@@ -354,7 +354,7 @@ class Recorder:
         is_saved = task.checkpoint is not None and gang.stopping_at_ms >= 0
         lost = gang.amount * (at_ms - max(gang.stopping_at_ms if is_saved else gang.admitted_at_ms, gang.saved_at_ms))
         gang.preemption_count += kind == "preempted"
-        # An attempt from a daemon's snapshot can also lose work from before the simulation, which is not divided.
+        # An attempt from a daemon's snapshot can also lose work from before the simulation. `gpu_hours` omits that.
         simulated = gang.amount * (at_ms - self.begin_ms)
         self.gpu_hours.add_lost(min(lost, simulated), is_preempted=kind == "preempted")
         for tenant in (gang.flow.tenant, self.total):

@@ -45,7 +45,7 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
         utilisation: The fraction of the cluster's capacity that the project used.
         lost_hours: The usage of failed and preempted attempts, excluding checkpointed work.
         node_failures: The number of attempts that ended because a node failed.
-        waiting_hours: The usage that gangs waited for. Gangs that never started are not included.
+        waiting_hours: The sum of each gang's size times its wait. Gangs that never started are not included.
         goodput: The usage that was not lost, as a fraction of `used_hours` plus `waiting_hours`.
     """
 

@@ -163,7 +163,7 @@ class _Generator:
         if len(errors):
             return self.workload
         rng, at_ms = random.Random(self._seed), 0.0
-        templates: dict[tuple[int, int, bytes], int] = {}
+        templates: dict[tuple[int, int, bytes], int] = {}  # indexes from `Workload.add_template`
         while True:
             at_ms += self._gap_ms(rng)
             if at_ms >= for_ms:

@@ -222,7 +222,7 @@ class Ledger:
 
     def _is_failure_allowed(self, workflow: int, name: str) -> bool:
         tasks = self._tasks(workflow)
-        if self._spec(workflow).rules > 1:
+        if self._spec(workflow).rules > 1:  # Version 1 of the rules, from older releases, ignores `allow_failure`.
             return tasks[name].allow_failure
         return any(
             need.task == name and need.outcome in ("failed", "done") for task in tasks.values() for need in task.needs
@@ -282,6 +282,7 @@ class Ledger:
             yield f"S21 a restart changed the graph of workflow {e.workflow}"
 
     def _reopened(self, e: ev.WorkflowReopened) -> Iterator[str]:
+        """Check a manual retry of an ended workflow. It must rerun what depends on a rerun task, and keep the rest."""
         self._round[e.workflow] += 1
         if e.round != self._round[e.workflow]:
             yield f"S10 workflow {e.workflow} is in round {self._round[e.workflow]}, but the event says {e.round}"
@@ -312,6 +313,7 @@ class Ledger:
                 yield f"S21 {name} of workflow {e.workflow} was reopened before its dependencies {unfinished} finished"
 
     def _requeued(self, e: ev.ItemsRequeued) -> Iterator[str]:
+        """Check a retry of items in a running workflow. No task may have acted on the end of one that runs again."""
         live = self.replayed.workflows[e.workflow]
         if e.workflow in self._aborted or live.row.finalizing:
             yield f"S16 workflow {e.workflow} requeued items although it is ending"
@@ -419,6 +421,8 @@ class Ledger:
         counts.admitted += 1
         retry = self._tasks(a.workflow)[a.task].retry
         progress = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item].last_progress
+        # Once `retry.window` applies, a task without `retry.max` may fail any number of times. Until then, it gets
+        # only `early_retries`.
         has_window = bool(retry.window_ms) and progress is not None and progress.opens_window
         is_gang = self._tasks(a.workflow)[a.task].gang.replicas > 1
         early_retries = 2 if retry.window_ms and is_gang else 0
@@ -470,6 +474,7 @@ class Ledger:
                 counts.failed += 1
 
     def _backed_off(self, e: ev.ItemBackedOff) -> Iterator[str]:
+        """Check a failure that counts against no retry limit (`is_free`), and take it out of the counts."""
         if not e.is_free:
             return
         a = e.attempt
@@ -484,7 +489,7 @@ class Ledger:
             counts.failed -= 1
 
     def _value_taken(self, e: ev.ValueTaken) -> Iterator[str]:
-        """Record that the attempt did its previous value. That remains progress even if the queue starts over."""
+        """Record that the attempt has finished a work queue's value, which is progress even if the queue restarts."""
         a = e.attempt
         worker = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item].worker
         if worker is not None and worker.is_durable and worker.current != NO_VALUE:

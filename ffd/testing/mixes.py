@@ -3,8 +3,8 @@
 `play(seed)` runs one scenario (a `Mix`) on the engine of `ffd simulate`, and the result's `faults` lists the invariant
 violations. The same seed always gives the same scenario. Preemption must have these properties:
 
-* One attempt of a gang never preempts the same task instance twice (invariant L7). If an equal gang of the same project
-  starts first, the preemption counts for that gang, because the first of them in the queue gets the capacity.
+* One attempt of a gang never preempts the same task instance twice (invariant L7). The freed GPUs go to the project's
+  first gang with that request. If that is another gang, the preemption counts as that gang's.
 * Every gang eventually finishes (invariant L8).
 * Over many scenarios, the victims lose less work than the preempting gangs complete.
 

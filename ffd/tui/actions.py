@@ -187,6 +187,7 @@ def owner_note(subject: object, user: str) -> str:
     return f"{owner}'s run" if owner and owner != user else ""
 
 
+# A workflow's `verdict` is set once it is certain to fail or to be cancelled.
 WORKFLOW_ACTIONS = (
     Action(
         "x", "cancel", "cancel", lambda page: page.state not in TERMINAL and not page.verdict,

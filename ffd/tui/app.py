@@ -271,7 +271,7 @@ class Dashboard(App[None], inherit_bindings=False):
             frame.show_error(error)
 
     async def _locate(self, target: refs.Target, project: str) -> refs.Target:
-        """Replace a handle by the ID of the run that has it in `project`. Without a project, change nothing."""
+        """Replace a handle such as `llm.42` by that run's ID in `project`. Without a project, change nothing."""
         if not project:
             return target
         page = await self.feed.ask(lambda client: client.in_project(project).get(target.workflow))

@@ -4,7 +4,8 @@ These views are computed on demand and leave the state unchanged. A gang with re
 `is_visible` accepts its project. `api.access` hides the other names that a user may not see.
 
 A node's *mark* is its health record: cordons, quarantines and rests. A *rest* is a pause in the use of hardware after a
-*streak* of tasks that failed early on it. A *lane* is a group of similar pending gangs in the queue.
+*streak* of tasks that failed early on it. A *lane* is a group of similar pending gangs in the queue, and its *shape* is
+their resource request, which has at most one reservation.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ def node_detail(state: State, name: str, now_ms: int = 0, is_visible: IsVisible 
         reserved = reservations_by_node(state, is_visible, max(now_ms, state.now_ms))
         page = _node_page(state, node_capacity, node_notes(state), reserved)
     page = _with_streak(page, streak_pages(state, now_ms).get(name), max(now_ms, state.now_ms))
-    holds = []
+    holds = []  # A `HoldPage` describes an active attempt, and not one of the scheduler's holds.
     for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
         if places:
@@ -281,7 +282,7 @@ def gpu_pages(state: State, now_ms: int = 0, is_visible: IsVisible = sees_nothin
 
 def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity], phases: GpuPhases) -> GpuPage:
     """Count the GPUs of one model by state, and find the largest gang that would fit on its empty nodes."""
-    held = held_gpu_millis(state)
+    held = held_gpu_millis(state)  # kept for recovering gangs, by node
     total = free = held_count = filled = fragmented = cordoned = quarantined = resting = 0
     finder = fit_index_of(state.capacity)
     empty: dict[tuple[int, Variant], list[Node]] = {}  # schedulable nodes whose GPUs are all free, by count and variant

@@ -3,6 +3,10 @@
 The scheduling checks are in `views.explain.checks`, and the what-if dry runs are in `views.explain.what_if`. The text
 that `ffd why` prints is the response's `answer`. The `headline` is for lists: clients shorten it by splitting it at the
 first semicolon, so the first clause must make sense on its own.
+
+`explain` chooses between a workflow, a whole task and an item. A workflow is explained by its most relevant task, and
+a task in progress by its most relevant item. A workflow's `verdict` is the outcome that it will have, once it is
+certain to fail or to be cancelled.
 """
 
 from __future__ import annotations
@@ -87,7 +91,7 @@ def explain(
     live = state.workflows[workflow]
     if item >= 0 and item >= len(live.tasks[task].items) > 0:
         raise Refusal(f"{live.row.handle}/{task} has no item {item}", code="not_found", field="item")
-    awaited = live.row.awaited
+    awaited = live.row.awaited  # the run in `after` for which the whole workflow waits
     if awaited is not None and live.row.state == "running" and not live.row.verdict:
         _refuse_what_if(what_if, live.row.handle, "waiting")
         return explain_wait(live.row, awaited, task)

@@ -67,6 +67,7 @@ from ffd.views.usage import gpu_hours
 from ffd.views.work_queue import with_work_queue
 
 _DROPPED_VARIABLES = "dropped variables"  # the key of a warning that failed items from before 0.12.0 have stored
+# The keys of the *early* warnings, which are shown before an item has succeeded.
 _EARLY_WARNINGS = (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM, SHARED_QUEUE, _DROPPED_VARIABLES)
 _MAX_WARNED_ITEMS = 1_000  # A larger unfinished fan-out shows warnings only for its items, to keep task lists cheap.
 

@@ -68,7 +68,7 @@ class Worker(Generic[T]):
         self._label = lru_cache(2 * MAX_NEXT_LABELS_COUNT)(self._make_label)  # Requests overlap; values can be large.
         self._failed: list[int] = []  # the positions that `keep_going` has passed over
         self._last_exception = ""
-        self._reason_to_give_up = ""  # why the daemon hands this worker no more values despite `keep_going`
+        self._reason_to_give_up = ""  # why this attempt cannot succeed, if the daemon has said so
         self._request = {
             "keeps_going": bool(keeps_going),
             "skips_spare_workers": bool(skips_spare_workers),

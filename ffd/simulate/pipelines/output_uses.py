@@ -5,7 +5,11 @@
     inputs: {data: "${{ item.files[1] }}"}    ("plan", "jobs", 0, "files", 1), which must be a URI
 
 Each such *path* has a task, an output, and then keys and indices. A computed index counts as 0. All copies of a
-sub-workflow share their paths.
+sub-workflow share their paths. `placeholders` uses them to invent outputs for a simulation.
+
+`OutputUses` reads each expression of each task. `_chains` splits an expression into *chains*, which are variables with
+their keys and indices. `_resolve` follows a chain back to an output. If the variable is itself defined by an
+expression, as `item` is by `foreach`, it calls `_read` for that expression, which counts as one *hop*.
 """
 
 from __future__ import annotations
@@ -100,9 +104,10 @@ class OutputUses:
         return [path for path, is_value in self._read(name, source, steps, hops) if is_value]
 
     def _read(self, name: str, source: str, steps: Path, hops: int) -> Iterator[tuple[Path, bool]]:
-        """Yield each path that an expression of the task `name` reads, and whether it is part of the value.
+        """Yield each path that an expression of the task `name` reads, and whether the expression's value contains it.
 
-        `steps` are the keys and indices that the caller reads from that value.
+        For example, `[a]` contains `a`, but `size(a)` only depends on it. `steps` are the keys and indices that the
+        caller reads from the expression's value.
         """
         if hops < MAX_HOPS:
             for chain, place in _chains(source):

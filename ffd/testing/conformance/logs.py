@@ -112,7 +112,7 @@ async def waiting(store: LogStore, offset: int, attempt: AttemptId = ONE) -> Asy
     """Start an asyncio task that waits for log data after `offset`, and yield the task once it is blocked."""
     task = asyncio.ensure_future(store.wait(attempt, 0, offset, PATIENCE_MS))
     for _ in range(3):
-        await asyncio.to_thread(int)
+        await asyncio.to_thread(int)  # lets a store that reads in a thread reach its wait
     assert not task.done()
     yield task
 

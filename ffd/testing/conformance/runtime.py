@@ -3,6 +3,9 @@
 Call each function in `CHECKS` with a new, empty `World`, which represents the machine or cluster that runs the
 replicas. A check may open several runtimes in turn to simulate daemon restarts, and it closes all of them. Checks wait
 for reports instead of sleeping.
+
+A check describes a replica's behavior as a `Wish`, and `World.order` turns that into a launch request. `opened` gives
+a `Watched` runtime, through which the check launches it and awaits the reports.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ _part = st.one_of(
     st.builds(lambda name: (nodes_removed(name),), _digest),
 )
 _parts = st.lists(_part, min_size=1, max_size=5).map(lambda drawn: tuple(part for parts in drawn for part in parts))
-_skew = st.sampled_from((0,) * 30 + (-1, 1))
+_skew = st.sampled_from((0,) * 30 + (-1, 1))  # a rare error in a commit's epoch or number
 _position = st.tuples(st.sampled_from((0, 0, 1, 2, 3, 5)), st.integers(0, 8))
 _query = st.builds(
     ListQuery,
@@ -62,6 +62,7 @@ _query = st.builds(
     before=st.sampled_from((0, 0, 0, 3, 5)),
     limit=st.sampled_from((100, 100, 2, 1, 0)),
 )
+# The arguments of each operation. The operation NAME is the method `_StorePair._NAME`.
 _arguments: dict[str, st.SearchStrategy[tuple[Any, ...]]] = {
     "hold": st.tuples(st.sampled_from((0, 0, 5, 10)), st.booleans()),
     "release": st.tuples(),

@@ -29,7 +29,7 @@ from ffd.views.quota_amounts import amount_text
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
-MAX_FAILED_RUNS = 50  # the newest failed runs, among which the page of a node with a streak looks for its own
+MAX_FAILED_RUNS = 50  # If a node has a streak, its screen searches this many failed runs for those that failed on it.
 VICTIM_COLUMNS = (
     Column("RUN", lambda run, now: run.handle, 8, 24),
     Column("USER", lambda run, now: user_label(run.by, run.by_display_name), 4, 12),

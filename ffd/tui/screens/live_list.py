@@ -2,6 +2,9 @@
 
 `Rows` is a table widget that any screen can embed. It loads the next page when the cursor moves past the last row.
 `LiveList` is a screen built around one such table.
+
+`Rows._follow` subscribes to the `_streams`, and shows the result of `_merge` after each update. A filter applies only
+to the loaded page, so a second stream searches the names of all rows.
 """
 
 from __future__ import annotations

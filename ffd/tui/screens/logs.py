@@ -51,7 +51,7 @@ class Logs(Pager):
         self._tail_only = True
         self._tasks: dict[str, TaskPage] = {}
         self._state = ""
-        self._called = called
+        self._called = called  # the name under which the previous screen showed `asked`
         self._search: LogSearch | None = None
 
     def target(self) -> refs.Target:

@@ -164,7 +164,7 @@ class Overview(Frame):
                 self._shown_until_ms[name] = now_ms + HIDE_DELAY_MS
             if lines or now_ms < self._shown_until_ms.get(name, 0):
                 self._wanted_lines[name] = max(self._wanted_lines.get(name, 1), lines)
-                wanted[name] = self._wanted_lines[name] + (is_framed and name != "alerts")
+                wanted[name] = self._wanted_lines[name] + (is_framed and name != "alerts")  # a line for column titles
             else:
                 self._wanted_lines.pop(name, None)
         if "map" in wanted and self._map.map.gpu_nodes:

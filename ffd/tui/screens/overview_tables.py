@@ -138,7 +138,7 @@ def pending_total(groups: Sequence[PendingGroup]) -> str:
     if not tasks:
         return ""
     about = "~" if any(group.is_estimate for group in groups) else ""
-    at_least = "" if all(group.example for group in groups) else "+"  # the requests of the other groups are unknown
+    at_least = "" if all(group.example for group in groups) else "+"  # A hidden group has no example or GPU count.
     gpu_noun = "GPU" if millis == 1_000 else "GPUs"
     gpus = f", {amount(millis)}{at_least} {gpu_noun}" if millis else ""
     task_noun = "task" if tasks == 1 else "tasks"

@@ -39,7 +39,7 @@ VIEWS = ("tasks", "graph", "timeline", "events", "outputs", "source")
 class WorkflowScreen(Frame):
     """The base class for the views of one workflow.
 
-    `chosen` is the name of the selected task, which is preserved when the user switches views.
+    `side` is the view's name in `VIEWS`. `chosen` is the selected task, which stays selected in another view.
     """
 
     BINDINGS = [

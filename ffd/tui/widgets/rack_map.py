@@ -48,7 +48,7 @@ def cells_of(nodes: Sequence[MapNode], count: int, tenants: TenantStyles, select
             for tenant, millis in node.used_millis.items():
                 used[tenant] = used.get(tenant, 0) + millis
     size = max(1, sum(node.total_millis for node in nodes)) / count
-    parts: list[dict[str, float]] = [{} for _ in range(count)]
+    parts: list[dict[str, float]] = [{} for _ in range(count)]  # each tenant's share of each cell, which holds `size`
     start = 0
     for tenant, millis in sorted(used.items()):
         for index in range(int(start / size), count):

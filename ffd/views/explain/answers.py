@@ -5,6 +5,9 @@ Queued items are in `queued_answer`. The last functions add what only the daemon
 An answer's first sentence is a reference and a *predicate*, such as `llm.42` and `failed: exit code 3`. Each function
 offers several predicates, most specific first, and `sentence` takes the first that fits on one line. Facts that did not
 fit go into the answer's details.
+
+A workflow's `verdict` is the outcome that it will have, once it is certain to fail or to be cancelled. The *verdict on
+a hang* is ffd's finding about which rank the others waited for.
 """
 
 from __future__ import annotations

@@ -147,7 +147,7 @@ def _run_checks(exam: Examination) -> CheckResults:
     state = exam.state
     subject = exam.subject
     checks = [suspended(exam.live), parallel(subject), enabled(exam.tenant), _quota_check(exam)]
-    is_queued = all(check.verdict == "pass" for check in checks[:3])
+    is_queued = all(check.verdict == "pass" for check in checks[:3])  # These are the `QUEUE_ENTRY_CHECKS`.
     is_queued = is_queued and spent_budget(exam.tenant, subject.request) is None
     exam.ahead = None
     if is_queued and not exam.is_cause_only:
@@ -155,9 +155,12 @@ def _run_checks(exam: Examination) -> CheckResults:
     ahead = exam.ahead
     checks += outage_checks(exam)
     checks += [_order_check(exam, ahead), cluster_check(state, subject, exam.findings, is_brief=exam.is_brief)]
+    # Reservations and preemption matter only if the scheduler would try to place the item. It does not try while the
+    # item needs new nodes, or while an outage paces the starts, which exempts only recovering gangs.
     may_start = is_queued and all(check.verdict != "fail" for check in checks)
     may_start = may_start and not needs_new_nodes(state, subject.task)
     may_start = may_start and not (state.is_paced and exam.recovery is None)
+    # `exam.kept` has the holds of other gangs. The remaining checks run without the resources that these keep.
     fits_on_kept_nodes = bool(exam.kept) and free_places(exam) is not None
     with set_aside(state, exam.kept):
         checks.append(space_check(exam, fits_on_kept_nodes=fits_on_kept_nodes and may_start and exam.block is None))

@@ -60,12 +60,14 @@ def held_back(exam: Examination) -> Check:
     holds = binding_holds(state, exam.lane, exam.live.row.priority)
     starving = [hold.reservation for hold in holds]
     others += starving
+    # `others` now has the plans that the item must not delay, and `delayed` those whose nodes it would take.
     guest_rules = GuestRules(state)
     delayed = guest_rules.hosts(conflicts(state, others, exam.fits_on, subject.request), exam.lane)
     duration_ms = exam.lane.kind.duration_ms
     ends_at_ms = exam.now_ms + duration_ms if duration_ms else FOREVER_MS
     size = len(exam.fits_on)
     requested = amounts_on(subject.request, size, state.models_of(exam.fits_on, subject.request))
+    # The nodes are no obstacle if it delays nobody, may be a guest there, or also fits elsewhere. Quota may still be.
     if (
         not delayed
         or guest_rules.terms(delayed, exam.lane, exam.tenant, exam.fits_on) is not None
@@ -105,6 +107,7 @@ def held_back(exam: Examination) -> Check:
 
 
 def held_for_recovery(exam: Examination, what: str = "") -> Check:
+    """Report that a recovering gang keeps what the item needs. `what` names that, and defaults to the gang's nodes."""
     exam.findings.is_behind_recovery = True
     why = other_hold_text(exam.state, exam.kept, exam.visibility, exam.now_ms, what)
     if overridable_holds(exam.state, exam.lane, exam.live)[1]:

@@ -68,6 +68,10 @@ def _last_preemption_text(exam: Examination) -> str:
 
 
 def _why_no_preemption(exam: Examination) -> str:
+    """Say why the item is not preempting now, and record in `exam` whether it can do so later.
+
+    `exam.block` is the quota that it waits for, or None. `exam.fits_on` is where it fits now, or None.
+    """
     state = exam.state
     policy = state.policy
     block = exam.block
@@ -90,6 +94,8 @@ def _why_no_preemption(exam: Examination) -> str:
     is_dirty = state.ready_queue.is_dirty
     with quota_set_aside(state, exam.kept):
         plan = plan_preemption(state, candidate, exam.domains, block, exam.now_ms)
+        # An empty plan has neither victims (`found`) nor a gang that goes first (`yields_to`). Plan again for the time
+        # at which every running gang has had its minimum run time.
         is_too_early = plan == (None, None) and bool(next_unprotected_ms(state, exam.now_ms))
         if is_too_early:
             plan = plan_preemption(state, candidate, exam.domains, block, exam.now_ms + policy.min_runtime_ms)

@@ -424,6 +424,7 @@ def _suggestion(page: WhatIfPage) -> str:
 
 
 def _outcome(page: WhatIfPage, results: CheckResults, now_ms: int) -> str:
+    """Describe the result of what-if changes that the user has asked about."""
     changes = " and ".join(page.changes)
     if page.outcome == "starts":
         return f"with {changes} it would start now{nodes_text(page)}"

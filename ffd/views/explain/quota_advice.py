@@ -78,7 +78,8 @@ def _plans(state: State, it: PendingItem) -> list[Plan]:
     for lane in _lanes_below(state, project):
         add_amounts(pending, {resource: amount * lane.count for resource, amount in lane.kind.shape.asked.items()}, 1)
     with_pending = [_with_pending(usage, pending) for usage in usages]
-    # A starving gang of the project uses a new quota first, but a dry run does not plan its hold again.
+    # If another run of the project has a starvation hold on quota, it uses a new quota first. A dry run would not show
+    # that, so offer only the plans that cover the pending work too.
     holds = [hold for hold in state.ready_queue.holds.values() if project in hold.tenant.chain()]
     if any(not hold.reservation.places and hold.reservation.entry[ENTRY_WORKFLOW] != it.live.row.id for hold in holds):
         usages = []

@@ -83,7 +83,10 @@ def preemption_advice(state: State, hold: RecoveryHold | None, now_ms: int) -> s
 
 
 def _could_free_awaited(state: State, hold: RecoveryHold, setting: str, now_ms: int) -> bool:
-    """Return whether the gang could preempt all that is in its way on the awaited nodes, thanks to `setting`."""
+    """Return whether the gang could clear its awaited nodes by preemption, and needs `setting` for that.
+
+    `setting` is a value of `scheduling.recovery_preemption`.
+    """
     shape = Shape(hold.task.resources, hold.task.gang, follows=0, is_small=False, owner=hold.key)
     candidates = ReleaseCandidates(state, shape.request)
     entitlement = Entitlement(state, shape, hold.live.tenant, assumed=setting)

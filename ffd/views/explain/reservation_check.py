@@ -2,6 +2,9 @@
 
 `checks` calls `reservation_check`, then the preemption check, and then `with_start` to add the expected start. If the
 item has no reservation, a *forecast* computes the one that it would get.
+
+The checks share their results through `exam`: `block` is the quota that the item waits for, `fits_on` is where it fits
+now, `recovery` is its own recovery hold, and `kept` has those of other gangs.
 """
 
 from __future__ import annotations

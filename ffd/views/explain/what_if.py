@@ -133,7 +133,7 @@ def next_proposal(state: State, it: PendingItem, lanes: list[Lane], now_ms: int)
     queue = state.ready_queue
     with DryRun(state) as dry_run, ExitStack() as undo, suppress(_WorkLimitError):
         undo.callback(setattr, state, "policy", state.policy)
-        # An optimistic forecast only postpones a preemption.
+        # Ignore the patience, because waiting for resources to become free would only postpone the preemption.
         state.policy = replace(state.policy, patience_ms=0, costly_patience_ms=0)
         for lane in queue.blocked_lanes:
             queue.journal.save_attribute(lane, "blocked_at")
@@ -198,7 +198,7 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, *, may_preempt
     """Run the scheduler in a dry run until it proposes to start the pending item `subject` or to preempt work for it.
 
     Return that proposal, or None if the scheduler finishes without making one. Gangs that the scheduler picks first get
-    their resources within the dry run. If the caller accepts a preemption (`may_preempt`), so do those that preempt.
+    their resources within the dry run. With `may_preempt`, gangs that would preempt first get theirs too.
     """
     state, admitted_count = dry_run.state, 0
     exempt: set[AttemptId] = set()
@@ -213,7 +213,7 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, *, may_preempt
                 return proposal
             for ended in proposal.ended_holds:
                 dry_run.end_recovery_hold(ended)
-            if proposal.reservation is not None:
+            if proposal.reservation is not None:  # Another gang would preempt, and not start yet.
                 register_preemption(state, proposal.reservation)
                 if may_preempt:
                     _set_aside(state, proposal.reservation)
@@ -467,7 +467,7 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
     """
     gang, parts = subject.task.gang, parts_of_task(subject.task, subject.sizes()[-1])
     increases = _min_quota_increase(state, subject) if results.reason == "quota" else {}
-    before = (
+    before = (  # the number of gangs ahead of the item
         min(results.ahead.urgent + results.ahead.older + results.ahead.aged, AHEAD_TRIED_COUNT) if results.ahead else 0
     )
     for gangs in (
