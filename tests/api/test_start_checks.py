@@ -285,3 +285,22 @@ async def test_a_parameter_with_text_is_refused_in_arithmetic(tmp_path):
         assert (await client.submit_one(request)).warnings == ()
         with pytest.raises(Refusal, match="task t: the script uses 'many' in Bash arithmetic"):
             await client.submit_one(replace(request, params={"n": "many"}))
+
+
+@pytest.mark.anyio
+async def test_an_unquoted_value_that_looks_like_several_arguments_gets_the_line_to_write(tmp_path):
+    async def warnings(script, value):
+        task = {"run": script, "matrix": {"flags": ["--amp", value]}, "foreach": ["a", value]}
+        source = json.dumps({"params": {"extra": value}, "tasks": {"t": task}}).encode()
+        return (await client.submit_one(Submission(source=source, dry_run=True))).warnings
+
+    async with daemon(tmp_path) as client:
+        for source in ("params.extra", "matrix.flags", "item"):
+            expression = "${{ " + source + " }}"
+            for value in ("", "--lr 1", "64 64", "model.lr=1 +seed=2"):
+                [warning] = await warnings(f"echo {expression}", value)
+                assert f'`env: {{EXTRA: "{expression}"}}`' in warning
+            for value in ("--fast", "a red car", "lr=1"):
+                assert await warnings(f"echo {expression}", value) == ()
+            for script in ('echo "X"', "echo out-X", "echo X.txt", "n=X", "for n in X; do echo $n; done"):
+                assert await warnings(script.replace("X", expression), "64 64") == ()

@@ -44,6 +44,7 @@ from ffd.api.submit.staging_checks import check_staging
 from ffd.api.submit.start_checks import StartChecks, may_have_faults
 from ffd.api.submit.submission_compiler import CompiledFile
 from ffd.api.submit.task_environments import with_image_ids
+from ffd.api.submit.unsplit_values import unsplit_value_warnings
 from ffd.compiler import cache_file_paths, render
 from ffd.compiler.diagnostics import MISTAKE, Fault, task_mistake
 from ffd.compiler.params import number_warnings
@@ -160,6 +161,7 @@ class Review(msgspec.Struct):
         self.warnings += subject_warnings(auth, compiled.approvers)
         self.warnings += await case_warnings(engine, auth, compiled.approvers)
         self.warnings += number_warnings(self.spec, submission.params_text)
+        self.warnings += unsplit_value_warnings(self.spec, self.params)
         self.warnings += label_warnings(self.spec.labels | submission.labels)
 
         params = self.params

@@ -25,6 +25,9 @@ from ffd.core.spec_rules.command_text import REFERENCE, VARIABLE
 from ffd.core.spec_rules.shell import LOOKBEHIND_CHARS, Place, ShellReader, loop_place
 
 YAML_VARIABLE = f"{VARIABLE}YAML_"
+# Nothing, several numbers as in `64 64`, an option and more as in `--lr 1`, or several settings as in `lr=1 bs=2`.
+# Other text with spaces may be a prompt.
+NOT_ONE_ARGUMENT = re.compile(r"|[-+]?\.?\d\S*( +[-+]?\.?\d\S*)+|--?[A-Za-z]\S* .+|[\w.+]+=\S*( +[\w.+]+=\S*)+")
 _PLAIN_WORD = re.compile(r"[\w./:=@%+,-]+")
 # The brackets of a JSON list or map do not count, because they match hardly any file name.
 _SPLIT_OR_EXPANDED = re.compile(r"[ \t\n*?]|\A\Z|\A[^\[{]++\[")
@@ -63,6 +66,16 @@ def split_variables(script: str, env: Mapping[str, str]) -> list[str]:
     """Return the variables that the shell would split, drop or replace by file names without `executed_script`."""
     unquoted = [each.variable for each in _references(script) if each.place == "bare" and each.variable in env]
     return [variable for variable in unquoted if _SPLIT_OR_EXPANDED.search(env[variable])]
+
+
+def unquoted_words(script: str) -> list[str]:
+    """Return the variables whose reference is a whole, unquoted word of a command."""
+    padded = f" {script} "
+    return [
+        each.variable
+        for each in _references(script)
+        if each.place == "bare" and padded[each.start].isspace() and padded[each.end + 1].isspace()
+    ]
 
 
 def yaml_variables(script: str) -> dict[str, str]:

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import stat
 import termios
 from contextlib import suppress
 
 from ffd.cli.running.one_line.options import Job
+from ffd.core.spec_rules.script_values import NOT_ONE_ARGUMENT
 from ffd.core.workflow.one_line import STDIN_WARNING
 from ffd.errors import Refusal
-
-# Nothing, several numbers as in `64 64`, or an option and more as in `--lr 1`. Other text with spaces may be a prompt.
-NOT_ONE_ARGUMENT = re.compile(r"|[-+]?\.?\d\S*( +[-+]?\.?\d\S*)+|--?[A-Za-z]\S* .+")
 
 
 def input_warnings(job: Job) -> list[str]:

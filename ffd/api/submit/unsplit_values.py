@@ -1,0 +1,52 @@
+"""Warn of an unquoted `${{ }}` in a `run` script whose value looks like several arguments, or like none.
+
+    params: {extra: --lr 0.1}
+    run: python train.py ${{ params.extra }}
+
+A shell would split such a value, but the script gets it as one argument. The program then reports an unknown option,
+or ignores it. Quotes around the expression say that one argument is meant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ffd.core.roles import all_role_tasks
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec, Task
+from ffd.core.spec_rules.script_values import NOT_ONE_ARGUMENT, unquoted_words
+from ffd.core.text import quote
+
+
+def unsplit_value_warnings(spec: Spec, params: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return a warning for the first such value that is known at submission."""
+    for task in all_role_tasks(spec.tasks + spec.finally_tasks):
+        for source, value in _unquoted_values(task, params):
+            if isinstance(value, str) and NOT_ONE_ARGUMENT.fullmatch(value):
+                return (_warning(task, source, value),)
+    return ()
+
+
+def _unquoted_values(task: Task, params: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each expression that is an unquoted word of the script, with each of its known values."""
+    if not task.bindings:
+        return
+    for variable in unquoted_words(task.script):
+        source = task.bindings.get(variable, "")
+        scope, _, name = source.partition(".")
+        if scope == "params":
+            written = name.rpartition(SUBWORKFLOW_SEPARATOR)[2]  # the name in a sub-workflow's own file
+            yield f"params.{written}", params.get(name)
+        elif scope == "matrix":
+            yield from ((source, value) for value in task.matrix.get(name, ()))
+        elif source == "item" and isinstance(task.foreach, tuple):
+            yield from ((source, value) for value in task.foreach)
+
+
+def _warning(task: Task, source: str, value: str) -> str:
+    expression = f"${{{{ {source} }}}}"
+    argument = f"{quote(value)} as one argument" if value else "an empty argument"
+    return (
+        f"task {task.name}: {expression} passes {argument}; for several arguments or none, "
+        f'set `env: {{EXTRA: "{expression}"}}` and write `$EXTRA`, and otherwise put the expression in double quotes'
+    )
