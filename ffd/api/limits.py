@@ -60,14 +60,15 @@ def single_authorization(values: Sequence[str]) -> str:
 def check_name(text: str, field: str, limits: ApiLimits) -> str:
     """Return `text`, or raise `Refusal` (`limit`) if it is longer than `limits.name_chars`."""
     if len(text) > limits.name_chars:
-        raise limit_exceeded("name_chars", f"{field} is longer than", limits.name_chars)
+        raise limit_exceeded("name_chars", f"{field} is longer than", limits.name_chars, "shorten it")
     return text
 
 
 def check_labels(labels: Mapping[str, str], limits: ApiLimits) -> None:
     """Raise `Refusal` (`limit`) if there are too many labels, or if a name or a value is too long."""
     if len(labels) > limits.labels_count:
-        raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
+        hint = f"remove some, or ask the operator to write `labels_count = {len(labels)}` under [limits]"
+        raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count, hint)
     for name, value in labels.items():
         check_name(name, "a label's name", limits)
         check_name(value, f"the label {name[:40]!r}", limits)

@@ -234,8 +234,10 @@ def _url(path: str, query: dict[str, Any]) -> str:
 
 def format_validation_error(error: dict[str, Any]) -> str:
     """Format a validation error as one line, e.g. `tasks.a.rnu (line 3): unknown field; did you mean run?`."""
-    location = f"{error.get('file', '')} line {error.get('line', 0)}".lstrip()
-    prefix = f"{error.get('path', '')} ({location}): ".lstrip()
+    line = f"line {error['line']}" if error.get("line") else ""
+    location = f"{error.get('file', '')} {line}".strip()
+    place = f"{error.get('path', '')} ({location})".lstrip() if location else error.get("path", "")
+    prefix = f"{place}: " if place else ""
     return prefix + str(error["message"]) + (f"; {error['hint']}" if error.get("hint") else "")
 
 

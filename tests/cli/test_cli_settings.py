@@ -78,6 +78,11 @@ def test_durations_and_sizes_accept_units() -> None:
         ("[deamon]", "[deamon]: unknown table; did you mean daemon?"),
         ("[limits]\nlog_byte = 1", "limits.log_byte: unknown setting; did you mean log_bytes?"),
         ("[local]\nzzz = 1", "local.zzz: unknown setting; expected one of: slot_count"),
+        (
+            "[kubernetes]\npod_tokens = false",
+            "kubernetes.pod_tokens: no longer a setting, because every pod gets its token in a file; delete this line",
+        ),
+        ("[kubernetes]\nlog_streams_count = 500", "kubernetes.log_streams_count: no longer a setting"),
         ("[virtal]", "[virtal]: unknown table; did you mean virtual?"),
         ("[virtual]\nspair = 1", "virtual.spair: unknown setting; did you mean spare?"),
         ("[virtual]\nspare_life_ms = -1", "virtual.spare_life_ms: expected 0 or more, got -1"),

@@ -23,6 +23,7 @@ from ffd._portable.contexts import state_address
 from ffd._portable.local_daemon import is_listening
 from ffd.errors import Refusal, Unavailable
 from ffd.host.sdk_files import sdk_files
+from ffd.sdk.calls import format_validation_error
 from ffd.sdk.installed import saved_reads
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -259,3 +260,8 @@ def test_a_lasting_daemon_is_used_also_by_the_standalone_sdk(state: Path, tmp_pa
         assert not (state / "temporary.json").exists()
     finally:
         run_ffd("daemon", "stop")
+
+
+def test_an_error_without_a_line_names_none() -> None:
+    assert format_validation_error({"message": "no end", "line": 0, "path": "", "file": ""}) == "no end"
+    assert format_validation_error({"message": "no end", "line": 3, "file": "a.yaml"}) == "(a.yaml line 3): no end"

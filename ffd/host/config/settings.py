@@ -163,6 +163,10 @@ class Settings(Group, frozen=True, kw_only=True):
 
 PLUGIN_TABLES = "ffd.settings"  # entry point group
 COMMAND_LINE_ONLY = frozenset({"daemon.accept_loss"})
+REMOVED = {  # setting -> why it is no longer needed
+    "kubernetes.log_streams_count": "every pod's sidecar delivers its log",
+    "kubernetes.pod_tokens": "every pod gets its token in a file",
+}
 MAY_BE_ZERO = frozenset(
     {
         "retention.success_ms",
@@ -297,7 +301,9 @@ def _build_table(group: str, kind: type[Any], values: dict[str, Any], errors: li
     fields: dict[str, Any] = {}
     for key, value in values.items():
         name = f"{group}.{key}"
-        if key not in hints:
+        if name in REMOVED:
+            errors.append(f"{name}: no longer a setting, because {REMOVED[name]}; delete this line")
+        elif key not in hints:
             errors.append(f"{name}: {_unknown_key_message('setting', key, hints)}")
         elif name in COMMAND_LINE_ONLY:
             errors.append(f"{name}: cannot be set in a file; pass --{key.replace('_', '-')} on the command line")

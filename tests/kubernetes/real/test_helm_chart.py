@@ -334,6 +334,7 @@ def kubernetes(**table):
     ("values", "message"),
     [
         ({"image": ""}, "image is required"),
+        ({"tasks": {"sidecar": False}}, "tasks.sidecar is no longer a value"),
         ({"headNodes": 2}, "cannot share SQLite"),
         ({"postgres": {"dsn": "postgres://db"}}, "would lose code snapshots"),
         ({**HEAD_NODES, "settings": {"cold_logs": {"store": ""}}}, "would lose logs"),

@@ -9,6 +9,8 @@
 {{- $rules := list
   (list (not $v.image)
     "image is required. Build it with `./dev image`, push it, and pass --set image=REGISTRY/ffd:VERSION")
+  (list (hasKey $v.tasks "sidecar")
+    "tasks.sidecar is no longer a value, because every pod has the sidecar. Delete it from your values file, and upgrade with that file. If you never set it, use --reset-then-reuse-values")
   (list (eq $name "default")
     "the release must not be named default, because tasks would run with the daemon's service account")
   (list (and (gt (int $v.headNodes) 1) (not $hasPostgres))

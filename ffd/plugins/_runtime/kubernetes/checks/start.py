@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from urllib.parse import urlsplit
 
+from ffd import __version__
 from ffd.errors import WrongSettings
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
@@ -15,7 +16,8 @@ def check_start(settings: KubernetesSettings | None, task_address: str) -> None:
         raise WrongSettings(
             "the Kubernetes runtime needs ffd's image, for the sidecar that masks secrets and delivers each pod's log",
             field="kubernetes.sidecar_image",
-            hint="push the image to your registry (see `ffd docs install`), and name it in kubernetes.sidecar_image",
+            hint="push the image to your registry (see `ffd docs install`), and write "
+            f'`sidecar_image = "REGISTRY/ffd:{__version__}"` under [kubernetes]',
         )
     if _is_local(task_address):
         raise WrongSettings(
