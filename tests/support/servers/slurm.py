@@ -37,6 +37,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from ffd.plugins._runtime.local.processes import pidfd_open
+
 LOGIN = "login"
 NODES = ("n0", "n1", "n2", "n3")
 ADDRESSES = {host: f"10.77.0.{number}" for number, host in enumerate((LOGIN, *NODES), start=1)}
@@ -179,8 +181,8 @@ def slurm_cluster(conf=()):
 
 def kill(pid):
     """Send SIGKILL to a process and wait until it has ended."""
-    with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as process:
-        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+    with suppress(ProcessLookupError), os.fdopen(pidfd_open(pid)) as process:
+        os.kill(pid, signal.SIGKILL)
         select.select([process], [], [], START_S)
 
 
