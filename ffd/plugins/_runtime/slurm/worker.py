@@ -57,7 +57,7 @@ from ffd.plugins._runtime.slurm.unchanged_checkpoints import has_saved_nothing
 TICK_S = 0.25
 RETRY_S = 0.5
 CHECKPOINT_SCAN_S = 1.0  # A slow file system must not delay the exits until the allocation has ended.
-SIGTERM_WAIT_S = 1.0  # Slurm sends SIGCONT before SIGTERM, which can reach a task before it reaches the worker
+SIGTERM_WAIT_S = 0.5  # after the guard's SIGTERM, for one that reaches the worker and the tasks too
 LAST_GRACE_MS = END_MARGIN_MS // 2
 SIGNALLED = "Slurm preempted or cancelled the allocation"
 
@@ -112,7 +112,6 @@ class Worker:
         self._problem = "no daemon has answered"
         self._ends_at_s = float("inf")
         self._needed_at_s = self._heard_at_s = time.monotonic()
-        self._hold_until_s = 0.0
         self._closing = ""  # why the node gets no new tasks
         self._is_signalled = False  # Slurm has preempted or cancelled the allocation
         self._tasks: set[asyncio.Task[None]] = set()
@@ -121,7 +120,6 @@ class Worker:
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._on_sigterm)
-        loop.add_signal_handler(signal.SIGCONT, self._on_sigcont)
         for number in (
             signal.SIGINT,
             signal.SIGHUP,
@@ -344,8 +342,6 @@ class Worker:
         """Save the replicas' exits, and pass their reports on."""
         async for batch in self._local.watch():
             await asyncio.sleep(0)  # handle any signal first
-            while not self._is_signalled and time.monotonic() < self._hold_until_s:
-                await asyncio.sleep(TICK_S / 5)
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHECKPOINT_SCAN_S):
                     for report in batch:
@@ -366,6 +362,8 @@ class Worker:
                         if isinstance(report, ReplicaExited):
                             report = exits[key] = _with_cause(report, replica.interrupt)
                         reports.append(report)
+            if any(isinstance(report, ReplicaExited) and report.kind == "evicted" for report in batch):
+                self._close(SIGNALLED)  # The supervisor has got Slurm's SIGTERM, so a retry must not start here.
             self._exits |= exits
             try:
                 self._journal.update(exits)
@@ -430,14 +428,11 @@ class Worker:
 
     # ---------------------------------------------------------------------------------------- the end of the allocation
 
-    def _on_sigcont(self) -> None:
-        self._hold_until_s = time.monotonic() + SIGTERM_WAIT_S
-
     def _on_guard(self) -> None:
         """Handle the guard's death, or its word that it got SIGTERM. Slurm may be about to signal this process too."""
         with suppress(OSError):
             if self._guard.recv(4096):
-                asyncio.get_running_loop().call_later(SIGTERM_WAIT_S / 2, self._on_sigterm, False)
+                asyncio.get_running_loop().call_later(SIGTERM_WAIT_S, self._on_sigterm, False)
                 return
         self._finish()
 
