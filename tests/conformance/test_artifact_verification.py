@@ -16,7 +16,7 @@ from support.conformance.shells import SHELLS, run_shell
 from ffd.core.effects import Artifact
 from ffd.core.spec import Gang
 from ffd.plugins import checksums
-from ffd.plugins._runtime.local.prepare import FINGERPRINT
+from ffd.plugins._runtime.local.prepare import fingerprint_command
 from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT
 from ffd.plugins._runtime.shell_wrapper.artifacts import (
     WrapperOptions,
@@ -28,6 +28,7 @@ from ffd.testing.conformance.runtime import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 
+FINGERPRINT = fingerprint_command(checksums.__file__)
 LARGE = checksums.MIN_RECORDED_BYTES
 WRITE_TREE = f"""mkdir -p m/sub; head -c {LARGE} /dev/zero > m/big; echo 1 > "m/sub/a b"; echo 2 > 'm/back\\slash'
     ln -s big m/link"""

@@ -282,6 +282,25 @@ def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> No
     finish(run)
 
 
+def test_a_running_task_checks_its_artifacts_without_the_installation(daemon: RealDaemon) -> None:
+    """An upgrade to another Python version deletes the installed files."""
+    Path("model").write_text("from an earlier run")
+    task = {"run": ": > ready; until [ -e gate ]; do sleep 0.05; done", "artifacts": {"model": {"path": "model"}}}
+    install(ROOT)
+    anyio.run(daemon.start)
+    run = ffd.connect(daemon.address).submit({"name": "upgrade", "tasks": {"a": task}})
+    eventually(Path("ready").exists)
+    assert daemon.stop() == 0
+
+    Path("site").rename("moved")
+    Path("gate").touch()
+    eventually(lambda: any("exit" in path.read_text() for path in daemon.state.glob("runs/live/*")), what="the exit")
+    Path("moved").rename("site")
+    anyio.run(daemon.start)
+    [doubt] = run.wait(TIMEOUT_S).doubts
+    assert "the task did not change it" in doubt
+
+
 @pytest.mark.usefixtures("daemon")
 def test_the_whole_sdk_remains_importable_after_an_uninstall() -> None:
     """Fail if the SDK imports a module of ffd that `ffd.sdk.pinning` does not list."""
