@@ -497,6 +497,8 @@ def map_fields(
 
     Return two dicts: the task's `foreach` and `matrix` fields, and the arguments that each item receives. For example,
     `map(lr=[1, 2])` gives `{"matrix": {"lr": [1, 2]}}` and `{"lr": Value("matrix.lr")}`.
+    One list becomes `foreach`: the one that depends on outputs, or else the first with placeholders. The others, and
+    all constant lists, become the `matrix`.
 
     Args:
         fixed: The arguments that are the same for all items.
@@ -524,8 +526,6 @@ def map_fields(
         raise AuthoringError("only one list in map() can depend on outputs", hint=PAIRING_HINT)
     for name in from_outputs:
         warn_of_crossing(name, lists)
-    # One list becomes `foreach`: the one that depends on outputs, or else the first with placeholders. The others, and
-    # all constant lists, become the `matrix`.
     for name, values in lists.items():
         kind = element_kind(values)
         if name in computed and isinstance(values, list) and any(isinstance(each, str) for each in values):
