@@ -151,7 +151,7 @@ def test_suggested_changes_start_item(recipe: Recipe, data: st.DataObject) -> No
     cluster = recipe.build()
     items = pending_items(cluster)
     assume(items)
-    live, name, number = data.draw(st.sampled_from(items), "item")
+    live, name, number = data.draw(st.sampled_from(items), label="item")
     for page in why(cluster, (live, name, number)).what_ifs:
         assert page.outcome == "starts"
         twin = recipe.build()
@@ -182,7 +182,7 @@ def test_what_if_predicts_outcome_of_real_change(recipe: Recipe, data: st.DataOb
     cluster = recipe.build()
     items = pending_items(cluster)
     assume(items)
-    live, name, number = pending = data.draw(st.sampled_from(items), "item")
+    live, name, number = pending = data.draw(st.sampled_from(items), label="item")
     changes = for_task(pending, texts)
     try:
         (page,) = why(cluster, pending, what_if=changes).what_ifs
@@ -220,7 +220,7 @@ def remove_reported_cause(recipe: Recipe, data: st.DataObject) -> None:
     cluster = recipe.build()
     items = pending_items(cluster)
     assume(items)
-    live, name, number = pending = data.draw(st.sampled_from(items), "item")
+    live, name, number = pending = data.draw(st.sampled_from(items), label="item")
     before = why(cluster, pending)
     if before.reason == "workflow":
         cluster.send(Resume(workflow=live.row.id, by="ann"))
