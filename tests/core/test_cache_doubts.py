@@ -71,7 +71,7 @@ def test_an_edited_constant_outside_a_custom_key():
     assert doubts_of(*runs) == (["", "cached_argument"], 1)
 
 
-PIPELINES = {  # (prep, train, prep's outputs, whether a hit after another run is in doubt)
+PIPELINES = {  # (prep, train, prep's outputs, whether another run may replace files that train reads)
     "only waits": ("run: 'prep ${{ params.x }}'", "run: train, needs: [prep]", {}, True),
     "same path": (
         "run: 'prep ${{ params.x }}', outputs: {o: string}",
@@ -102,9 +102,18 @@ PIPELINES = {  # (prep, train, prep's outputs, whether a hit after another run i
 
 
 @pytest.mark.parametrize("name", PIPELINES)
-def test_a_hit_after_a_run_with_other_inputs(name):
-    prep, train, outputs, is_doubted = PIPELINES[name]
-    spec = from_yaml(f"{HEADER}  prep: {{cache: true, {prep}}}\n  train: {{{train}}}\n")
-    runs = [(spec, {"x": x}) for x in (1000, 10, 1000, 10)]
-    assert doubts_of(*runs, outputs=outputs)[0] == ["", "", "cached_overwritten" if is_doubted else "", ""]
-    assert doubts_of(*runs, outputs=outputs, base_dirs=("/a", "/b", "/a", "/b"))[0] == [""] * 4
+def test_a_task_runs_again_if_a_run_with_other_inputs_may_have_replaced_its_files(name):
+    prep, train, outputs, is_at_risk = PIPELINES[name]
+
+    def run(fields, **options):
+        spec = from_yaml(f"{HEADER}  prep: {{{fields}, {prep}}}\n  train: {{{train}}}\n")
+        kinds, attempts_count = doubts_of(
+            *[(spec, {"x": x}) for x in (1000, 10, 1000, 1000)], outputs=outputs, **options
+        )
+        return kinds, attempts_count - 4  # `train` always runs.
+
+    assert run("cache: true") == ([""] * 4, 3 if is_at_risk else 2)
+    assert run("cache: true", base_dirs=("/a", "/b", "/a", "/a")) == ([""] * 4, 2)
+    assert run("cache: true, accept_doubts: [cached_overwritten]") == ([""] * 4, 2)
+    doubt = "cached_overwritten" if is_at_risk else ""
+    assert run("cache: {rerun_on_change: false}") == (["", "", doubt, doubt], 2)

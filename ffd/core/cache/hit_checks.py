@@ -8,9 +8,10 @@ its task read and wrote (see `reads`). If one of them has changed, the task runs
 
 * The user has chosen what counts, with `cache.key` or `rerun_on_change: false`.
 * The only change is that data is wholly gone, because a rerun could empty the outputs.
-* No write of the task was seen, as in a pod, but it has since run with other inputs, and a dependent seems to read its
-  files. For example, `prep` writes rows.csv with n=1000, then with n=10, and then has a hit for n=1000. The results of
-  one task in one directory are called a *series*.
+
+If no write of the task was seen, as in a pod, it also runs again if it has since run with other inputs, and a dependent
+seems to read its files. For example, `prep` writes rows.csv with n=1000, then with n=10, and then finds the result for
+n=1000. The results of one task in one directory are called a *series*.
 
 The core reads no files. `ChangedReads` is the daemon's report on a result's files: the inputs that have `changed`, are
 `gone` or could not be read (`unchecked`), and the outputs that were `overwritten`.
@@ -80,25 +81,43 @@ def _changed_files(before: Unkeyed | None, live: LiveWorkflow, task: Task, reads
     return [name for name in names if name not in parents]
 
 
-def rerun_reason(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: int, reads: ChangedReads) -> str:
-    """Return why an item must run although a result has its key, or "". `before` was stored with that result."""
-    if task.cache is None or task.cache.rerun_on_change is False:
+def rerun_reason(
+    results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask, item: int, reads: ChangedReads
+) -> str:
+    """Return why an item must run although `result` is cached under its `key`, or ""."""
+    spec = task.vertex.spec
+    if spec.cache is None or spec.cache.rerun_on_change is False:
         return ""
-    if task.cache.follows_inputs:
-        files = _changed_files(before, live, task, reads)
+    before = results.unkeyed_inputs(key)
+    if spec.cache.follows_inputs:
+        files = _changed_files(before, live, spec, reads)
         has_only_lost_data = set(reads.gone) >= {*files, *reads.changed} and not any(map(is_source, files))
         if not has_only_lost_data:
             return f"was made before {some(files)} changed"
         if reads.unchecked:
             return f"depends on {some(reads.unchecked)}, which ffd could not read"
-        if reordered := _reordered_arguments(before, live, task, item):
+        if reordered := _reordered_arguments(before, live, spec, item):
             return f"had the keys of {reordered} in another order"
-    if reads.overwritten and "cached_overwritten" not in task.accept_doubts:
-        return (
-            f"wrote {some(reads.overwritten)}, which was since changed or deleted; if that does not matter, set "
-            "`accept_doubts: [cached_overwritten]`"
-        )
+    if "cached_overwritten" in spec.accept_doubts:
+        return ""
+    hint = "if that does not matter, set `accept_doubts: [cached_overwritten]`"
+    if reads.overwritten:
+        return f"wrote {some(reads.overwritten)}, which was since changed or deleted; {hint}"
+    if problem := _series_problem(results, key, result, live, task):
+        return f"{problem}; {hint}"
     return ""
+
+
+def _series_problem(results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask) -> str:
+    """Say which later run of the task may have replaced files of `result` that a dependent reads, or return ""."""
+    before = results.unkeyed_inputs(key)
+    if before is not None and WRITES_NOTE in before.reads:  # The task's writes were seen, and are checked instead.
+        return ""
+    newest_key = results.newest_of(series_of(live, task))
+    entry = None if newest_key == key else results.find(newest_key)
+    if entry is None or not (reader := _file_reader(live, task, result, entry[0])):
+        return ""
+    return f"declares no artifact, and {entry[0].origin.handle} may since have replaced files that {reader} reads"
 
 
 def _reordered_arguments(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: int) -> str:
@@ -151,18 +170,11 @@ def hit_doubts(
     if problem := _file_problem(_changed_files(before, live, spec, reads), reads):
         doubts.append(new_doubt("cached_file", f"{reused}, but {problem}; {advice}"))
 
-    has_seen_writes = before is not None and WRITES_NOTE in before.reads
-    newest_key = results.newest_of(series_of(live, task))
-    entry = None if newest_key == key or has_seen_writes else results.find(newest_key)
     if reads.overwritten:
         text = f"{reused}, but its output {some(reads.overwritten)} was since changed or deleted; {advice}"
         doubts.append(new_doubt("cached_overwritten", text))
-    elif entry is not None and (reader := _file_reader(live, task, result, entry[0])):
-        text = (
-            f"reused a cached result, but has since run with other inputs in {entry[0].origin.handle} and declares no "
-            f"artifact, so {reader} may read that run's files; declare them in `artifacts`"
-        )
-        doubts.append(new_doubt("cached_overwritten", text))
+    elif problem := _series_problem(results, key, result, live, task):
+        doubts.append(new_doubt("cached_overwritten", f"{reused}, which {problem}; {advice}"))
     return tuple(doubts)
 
 

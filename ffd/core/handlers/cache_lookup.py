@@ -154,7 +154,7 @@ def _reuse(
     reads: ChangedReads,
 ) -> bool:
     """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run."""
-    if reason := rerun_reason(context.state.result_cache.unkeyed_inputs(key), live, task.vertex.spec, number, reads):
+    if reason := rerun_reason(context.state.result_cache, key, result, live, task, number, reads):
         _record_rejection(context, live, task, number, result, reason)
         return False
     attempt = AttemptId(live.row.id, task.vertex.spec.name, number, task.items[number].number)
