@@ -215,8 +215,9 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
     number, string, other = build(body).spec.tasks
     assert number == replace(build("square.step(n)").spec.tasks[0], line=number.line) and other.gang.replicas == 3
     assert string.with_ == build("maybe.step(f'{n}' + \"${{ '' }}\")").spec.tasks[0].with_
+    assert "matches" in build("maybe.step(f'{n}'.rstrip('0'))").spec.tasks[0].when
     with pytest.warns(UserWarning, match=r"rstrip\(\) has no effect"):
-        build("maybe.step(f'{n}'.rstrip('0'))")
+        build("maybe.step(f'{lr}'.rstrip('0'))")
     with pytest.warns(UserWarning, match="a dict or set sees the text"):
         build("maybe.step({'3': 'a'}.get(f'{n}', 'b'))")
 
@@ -225,7 +226,8 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
 @pytest.mark.parametrize(
     ("expression", "operation"),
     [
-        ("f'eval-{n}'.replace('/', '_')", "replace"),
+        ("f'eval-{n}'.title()", "title"),
+        ("f'eval-{n}'.replace('/', '_')", ""),
         ("('a' + str(n)).removesuffix('.pt')", "removesuffix"),
         ("os.path.basename(f'data/{n}.pt')", "os.path.basename"),
         ("'a' if os.path.exists(f'{n}/last.pt') else 'b'", "os.path.exists"),

@@ -36,6 +36,7 @@ RIGHT = [
     "sorted([path, 'z', 'a'])", "max((1, path), (2, 'a'))[1]", "[path, 1] == ['runs/a-1.pt', 2]", "[path] == [path]",
     "sorted([path, 'runs/b'], key=lambda each: each.endswith('.pt'))", "(1, path) < (2, 'a')", "min([], default=1)",
     "re.compile('x').sub(path, 'x')", "len(path) + len(f'{n}')", "f'{1.5:.3}'", "list(map(len, ['a']))",
+    "f'--lr {n / 2}'.split()", "f'A/{n / 2}'.lower().replace('/', '_')", "f' {path} '.strip()",
     "1 if path else 0", "not path", "path or 'x'", "1 if f'{n}' else 0", "0 or [] or 2", "[x for x in (0, 1) if x]",
 ]  # fmt: skip
 # Each is right for the text, and for some of the values.
@@ -46,6 +47,7 @@ CHECKED = [
     "f'{name}' in ['a', 'b']", "'big' in f'{name}'", "f'{name}'.startswith(('big', 'c'))", "path[5:].startswith('a')",
     "f'x{name}'.endswith('é')", "[path, 1] == ['runs/a-1.pt', 1]", "{'k': (path,)} != {'k': ('runs/a-1.pt',)}",
     "(path, 1) in [('runs/a-1.pt', 1)]", "['runs/a-1.pt'].count(path)", "f'a{n}' == f'{name}1'", "path[:44]",
+    "len(path.split('/'))", "len(f'run {name} x'.split())", "len(f'run a{name}'.split('ab'))",
     "len(f'{name}'.split('/'))", "f'{name}'.count('big')",
     "0\ndef compute(name, n):\n  match f'a{n}':\n    case 'a1': return 1",
 ]  # fmt: skip
@@ -54,6 +56,7 @@ WARNED = [
     "[path] < ['runs/b']", "{path} == {'runs/a-1.pt'}", "re.compile('a-').sub('', path)", "bool(hash(path))",
     "bool(re.compile('a-').search(string=path))", "len(list(path))", "sum(1 for x in path)", "f'{path:>50}'",
     "path[5] == 'a'", "path[:7] == 'runs/a-'", "'=' * len(path)", "len(range(len(path)))", "path.ljust(50)",
+    "f'a{n / 2}'.replace('5', 'x')",
     "f'a{n / 2}' == 'a0.5'", "len(f'a{n / 2}') > 40", "path in [f'runs/{i}-1.pt' for i in range(999)]",
     "1 if f'{name}' else 0", "not f'{name}{name}'", "f'{name}' or 'x'", "1 if 1 and f'{name}' else 0",
     "[1 for x in [f'{name}'] if x]",
@@ -111,6 +114,31 @@ def test_a_result_for_the_text_is_kept_and_fails_exactly_the_runs_that_it_is_wro
     assert outcomes == {True, False}
 
 
+EDITED = [
+    "path.replace('/', '_')", "path.replace('.', '_')", "path.replace('s/a', '')", "path.replace('-', '_', 1)",
+    "path.lower()", "path.upper()", "f'{name}'.lower()", "f'{name}'.replace('/', '-')", "f' {name} '.strip()",
+    "f'{name}/x'.lstrip('/')", "f'x/{name}'.rstrip('/')", "f'{name}{n}'.strip('-')", "f'a {name} b{n}'.split()",
+    "path.rsplit('/', 1)", "f'{name},x'.split(',')",
+]  # fmt: skip
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("expression", EDITED)
+def test_an_edited_string_is_right_or_fails_the_run(load, expression: str) -> None:
+    flow = load(expression)
+    source = flow.w.source_text()[0]
+    outcomes = set()
+    for name, n in [*VALUES, ("7", 7), ("Org/v1.5 b/", 2), (" /É\n", 0), ("-a,", 1)]:
+        cluster = run(source, name, n)
+        results = [each.with_["result"] for each in cluster.launch_requests.values()]
+        if results:
+            assert results == [flow.helper.compute(name, n)]
+        else:
+            assert "the workflow function assumed" in repr(cluster.event_log)
+        outcomes.add(bool(results))
+    assert outcomes == {True, False}
+
+
 @pytest.mark.parametrize("expression", WARNED)
 def test_a_result_that_cannot_be_checked_gets_a_warning_at_its_line(load, expression: str) -> None:
     with pytest.warns(UserWarning, match="pass the string to a task") as caught:
@@ -141,7 +169,7 @@ def conditions(name: str = "a", n: int = 1, tag: str | None = None):
         ({}, ["before", "deferred", "own", "text"]),
         ({"name": "b", "n": 0, "tag": "small"}, ["before", "own"]),
         ({"name": "b", "n": 5}, ["before", "text"]),
-        ({"n": 0, "tag": "big"}, []),
+        ({"n": 0, "tag": "big"}, ["before", "deferred"]),
     ],
 )
 def test_a_check_keeps_the_conditions_of_the_tasks(params: dict[str, object], launched: list[str]) -> None:

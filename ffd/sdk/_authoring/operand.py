@@ -18,7 +18,7 @@ from typing import Any
 
 from ffd.sdk._authoring.assumptions import HINT
 from ffd.sdk._authoring.lookup_filter import possible_matches
-from ffd.sdk._authoring.partial_text import SYMBOLS, Decision, Length, PartialText, Position
+from ffd.sdk._authoring.partial_text import EDITING_METHODS, SYMBOLS, Decision, Length, PartialText, Position
 from ffd.sdk._authoring.placeholders import Placeholder, formatted, range_of
 
 _SEARCHED_COUNT = 2_000  # A larger collection is not searched for placeholders each time that it lacks a constant.
@@ -157,6 +157,19 @@ def _affix_test(method: Any, affix: Any, /, *bounds: Any) -> Any:
     return method(affix, *bounds)
 
 
+def _editing(method: Any, /, *arguments: Any, **options: Any) -> Any:
+    """Call a string method such as `replace` or `split`."""
+    text = PartialText.of(method.__self__)
+    if text is None:
+        return method(*arguments, **options)
+    result = None if options else text.edited(method.__name__, arguments)
+    if result is not None:
+        return result
+    if type(method.__self__) is str:  # `Formatted` has its own warnings and errors.
+        text.warn(f"{method.__name__}()")
+    return method(*arguments, **options)
+
+
 # The built-in functions and methods that are called through a check, which gets them as its first argument.
 _FUNCTION_CHECKS: Mapping[Any, Callable[..., Any]] = {
     len: _length,
@@ -169,6 +182,7 @@ _METHOD_CHECKS: Iterable[tuple[Any, tuple[str, ...], Callable[..., Any]]] = (
     ((list, tuple), ("count", "index", "remove"), _search),
     (list, ("sort",), _ordering),
     (str, ("endswith", "startswith"), _affix_test),
+    (str, EDITING_METHODS, _editing),
 )
 CHECKED_NAMES = frozenset({
     *(function.__name__ for function in _FUNCTION_CHECKS), *(name for _, names, _ in _METHOD_CHECKS for name in names),

@@ -8,6 +8,7 @@ A *placeholder* stands for a parameter or output, which has no value until the r
     path == "runs/a.pt"           The result is that for the text, and the workflow checks it (see `assumptions`).
     len(path)                     The result is a placeholder, but `len(path) > 63` and `path[:len(path) - 3]` work.
     path[:63]                     The text is kept, and the workflow checks that the value is no longer.
+    path.replace("-", "_")        The constant parts change, and the workflow checks that the value has no "-".
     path[:7]                      This cuts the placeholder. It gets a warning, and no task may receive the result.
 
 `operand` applies these rules to the operators in the user's code.
@@ -30,6 +31,9 @@ SYMBOLS: Mapping[Any, str] = {
 }  # fmt: skip
 # The kind of a placeholder -> the characters of its values, if they are limited.
 _ALPHABETS: Mapping[Any, str] = {int: "-0123456789", float: "-+.eE0123456789", bool: "aeflrstu"}
+EDITING_METHODS = ("lower", "upper", "replace", "split", "rsplit", "strip", "lstrip", "rstrip")
+_STAND_INS = "".join(map(chr, range(0xF0000, 0xF0100)))  # private-use characters, each in place of one placeholder
+_WHITESPACE = r"\s\v\x1c-\x1f\x85\p{Z}"  # what `str.split` splits at, in the syntax of `matches`
 _NESTING_DEPTH = 8  # of the lists and dicts that are searched for strings
 
 # The slices of the current build that cut a placeholder, each with that placeholder's expression.
@@ -98,6 +102,32 @@ class PartialText:
         outcome = has(self.text, tuple(possible))
         return bool(possible and self.decide(f"{method}()", f"({form})", (self.text, *possible), outcome))
 
+    def edited(self, method: str, arguments: Sequence[Any]) -> Any:
+        """Apply one of `EDITING_METHODS` to the constant parts, and check that it would leave the values as they are.
+
+        Return None if no expression can check that.
+        """
+        if len(self.values) > len(_STAND_INS) or PartialText.within(arguments):
+            return None
+        text = "".join(map(operator.add, self.pieces, (*_STAND_INS[: len(self.values)], "")))
+        result = getattr(text, method)(*arguments)
+        templates = {ord(stand_in): value._template() for stand_in, value in zip(_STAND_INS, self.values)}
+        conditions = []
+        for value, stand_in in zip(self.values, _STAND_INS):
+            for part, form, operand in _disturbances(method, arguments, text, text.index(stand_in)):
+                if value.kind in _ALPHABETS and _spares(method, arguments, _ALPHABETS[value.kind]):
+                    continue
+                try:
+                    conditions.append(form.format(cel(part.translate(templates)), cel(operand)))
+                except AuthoringError:  # For example, an expression would format a float differently.
+                    return None
+        for condition in conditions:
+            assume(condition, False)
+        whole = {stand_in: Formatted(value) for stand_in, value in zip(_STAND_INS, self.values)}  # These stay strings.
+        if isinstance(result, list):
+            return [whole.get(each, each.translate(templates)) for each in result]
+        return whole.get(result, result.translate(templates))
+
     def is_ordered_with(self, other: str) -> bool:
         """Return whether the constant beginnings decide which of the two strings is smaller."""
         partial = PartialText.of(other)
@@ -154,6 +184,38 @@ class PartialText:
                 return True
             start += len(piece) + (0 if value is None else len(value._template()))
         return bound > len(self.text)
+
+
+def _disturbances(method: str, arguments: Sequence[Any], text: str, index: int) -> Iterator[tuple[str, str, str]]:
+    """Yield the conditions under which the value for `text[index]` would change the result of an editing method.
+
+    Each is a part of `text`, the form of an expression, and its second operand. The part has enough of the value's
+    neighbors to cover an empty value, and a match that begins or ends beside it.
+    """
+    first = arguments[0] if arguments else None
+    if method in ("lower", "upper"):
+        yield text[index], "{}.matches({})", r"[\p{Lu}\p{Lt}]" if method == "lower" else r"[\p{Ll}\p{Lt}]"
+    elif method.endswith("strip"):
+        characters = _WHITESPACE if first is None else "".join(rf"\x{{{ord(each):x}}}" for each in first)
+        if method != "rstrip" and characters and text.lstrip(first)[0] == text[index]:
+            yield text[index:].rstrip(first)[:2], "{}.matches({})", f"^[{characters}]"
+        if method != "lstrip" and characters and text.rstrip(first)[-1] == text[index]:
+            yield text[: index + 1].lstrip(first)[-2:], "{}.matches({})", f"[{characters}]$"
+    elif first is None:  # A split at whitespace drops an empty word.
+        is_word = not text[:index][-1:].strip() and not text[index + 1 :][:1].strip()
+        yield text[index], "{}.matches({})", f"[{_WHITESPACE}]" + ("|^$" if is_word else "")
+    else:
+        reach = max(0, len(first) - 1)
+        yield text[max(0, index - reach) : index + reach + 1], "{}.contains({})", first
+
+
+def _spares(method: str, arguments: Sequence[Any], alphabet: str) -> bool:
+    """Return whether an editing method leaves every value as it is that has only the characters in `alphabet`."""
+    if method in ("lower", "upper"):
+        return method == "lower" or alphabet == alphabet.upper()  # Floats are written with a small e.
+    if not arguments or arguments[0] is None:
+        return True
+    return arguments[0] != "" and set(arguments[0]).isdisjoint(alphabet)
 
 
 def _strings_in(value: Any, depth: int = _NESTING_DEPTH) -> Iterator[str]:
