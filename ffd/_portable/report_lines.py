@@ -24,6 +24,7 @@ MAX_LOST_INPUT_CHARS = 900  # for the same reason
 
 # `ffd.plugins._runtime.wrapper_report` turns each of these codes into a message for the user.
 ErrorCode = Literal["missing", "unset", "unread", "broken", "passing", "unsummed", "overwritten", "lost", "changed"]
+ERRORS_AFTER_SUCCESS = ("missing", "unsummed", "overwritten")  # The program had exited with 0.
 WarningCode = Literal[
     "left",
     "clash",

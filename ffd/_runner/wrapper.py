@@ -38,7 +38,7 @@ from ffd._portable.masker import mask_outputs, secret_values
 from ffd._portable.non_finite import with_nulls
 from ffd._portable.process_tree import ProgramProcesses
 from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, LostInput, Record, TaskWarning
-from ffd._runner.artifacts.failure_store import FailureStore
+from ffd._runner.artifacts.failure_store import FailureStore, keep_stored
 from ffd._runner.checkpoint_watch import reporting_checkpoints
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.keepalive import sending_keepalives
@@ -181,6 +181,8 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     if was_stopped:
         report_after_stop()
     if code != 0:
+        if artifacts and not was_stopped and _has_only_failed_to_register(output):
+            _store_without_registering(setup, artifacts)
         return code
     _write_setup_warnings(setup, output)
     _write_stale_copy_doubt(setup, output)
@@ -243,6 +245,22 @@ def _store_and_register(setup: Setup, output: str, artifacts: list[Artifact], le
     records += _leftover_warnings(artifacts, leftovers)
     with failing_as("cannot write $FFD_OUTPUT"):
         append_records(output, records)
+
+
+def _has_only_failed_to_register(output: str) -> bool:
+    """Return whether the program succeeded, but the shell wrapper could not register an artifact that is not stored."""
+    with failing_as("cannot read $FFD_OUTPUT"):
+        records, _ = report_lines.split_report(_read_end(output).encode())
+    errors = (record for record in records if isinstance(record, report_lines.ArtifactError))
+    return any(error.code in report_lines.ERRORS_AFTER_SUCCESS for error in errors)
+
+
+def _store_without_registering(setup: Setup, artifacts: list[Artifact]) -> None:
+    """Upload the artifacts of an attempt that fails although its program succeeded, so that its work is not lost."""
+    from ffd._runner.artifacts.store import store_artifacts
+
+    follow_moved_link(setup)
+    keep_stored(setup, store_artifacts(setup, artifacts))
 
 
 def _collect_results(

@@ -85,7 +85,7 @@ def test_the_latest_attempts_are_kept_until_one_succeeds() -> None:
     cluster = start("retry: {max: 9, backoff: 1ms}, cache: true")
     for number in range(1, 5):
         current = replace(T, attempt=number)
-        stored = FailureArtifactsStored(current, 0, {"model": value(number), "other": value(number)})
+        stored = FailureArtifactsStored(current, 0, {"model": value(number), "undeclared": value(number)})
         foreign = FailureArtifactsStored(current, 0, {"model": value(9, "another")})
         cluster.send(foreign, stored, stored, ReplicaExited(current, 0, exit_code=1))
         cluster.send(FailureArtifactsStored(current, 1, {"model": value(9)}))

@@ -87,6 +87,22 @@ def test_failed_copy_keeps_every_artifact_and_does_not_repeat_the_program(daemon
     assert succeed(daemon, {"read": reading("cat in", small)})["read"].outputs == {"v": "s"}
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_wrong_path_leaves_the_other_artifacts_under_their_names(
+    daemon: RealDaemon, tmp_path: Path, is_stored: bool, replicas: int
+) -> None:
+    artifacts = {"log": {"path": "typo", "store": is_stored}, "model": {"path": "out", "store": True}}
+    make = {"run": "mkdir out; echo w > out/$FFD_RANK", "gang": replicas, "artifacts": artifacts}
+    run = submit(daemon, {"make": make}, code=".").wait(120)
+    kind, message = causes(daemon, run)["make"]
+    assert kind == "output" and "artifact log: no regular file" in message
+    env = {"HOME": str(tmp_path), "FFD_ADDRESS": daemon.address}
+    done = run_ffd("artifact", "get", f"{run.handle}/make", "model", "got", env=env)
+    assert done.returncode == 0, done.stderr
+    assert sorted(os.listdir("got")) == [str(rank) for rank in range(replicas)]
+
+
 def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path) -> None:
     (tmp_path / "pod/out").mkdir(parents=True)
     (tmp_path / "pod/out/model").write_text("w")

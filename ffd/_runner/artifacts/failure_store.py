@@ -25,7 +25,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NoReturn
 
+from ffd._portable import report_lines
 from ffd._portable.process_tree import ProgramProcesses
+from ffd._portable.report_lines import Record
 from ffd._runner.replaced_link import follow_moved_link
 from ffd._runner.setup import Setup, StagingError, failing_as
 from ffd.errors import FfdError
@@ -171,9 +173,7 @@ class FailureStore:
             raise StagingError(f"artifact {name}: only the first {MAX_RANKS_COUNT} ranks store their copies on failure")
         daemon.phase(f"storing artifact {name}")
         stored = self._upload_when_stable(artifact)
-        parts = {name: f"{stored.size} {stored.sha256} {stored.digest}"}
-        daemon.post("phase", {"rank": self._rank, "phase": "stored-on-failure", "parts": parts})
-        notice(f"stored artifact {name} of this unsuccessful attempt; download it with `ffd artifact get`")
+        _report_upload(self._setup, name, stored.size, stored.sha256, stored.digest)
 
     def _upload_when_stable(self, artifact: Artifact) -> Stored:
         from ffd._runner.artifacts import room
@@ -196,6 +196,22 @@ class FailureStore:
                 report_skipped(artifact.name, skipped)
                 room.report_left_out(self._setup, artifact.name)
                 return stored
+
+
+def keep_stored(setup: Setup, records: list[Record]) -> None:
+    """Keep the stored artifacts among `records` with an attempt that fails, because another artifact is faulty."""
+    for record in records:
+        if isinstance(record, report_lines.Artifact) and record.path.startswith("ffd://"):
+            try:
+                _report_upload(setup, record.name, record.size or 0, record.sha256, record.path.rpartition("/")[2])
+            except FfdError as error:  # It must not hide why the attempt fails.
+                notice(f"artifact {record.name} is at {record.path}, but the daemon did not record it: {error.message}")
+
+
+def _report_upload(setup: Setup, name: str, size: int, sha256: str, digest: str) -> None:
+    parts = {name: f"{size} {sha256} {digest}"}
+    setup.daemon.post("phase", {"rank": int(setup.env["FFD_RANK"]), "phase": "stored-on-failure", "parts": parts})
+    notice(f"stored artifact {name} of this unsuccessful attempt; download it with `ffd artifact get`")
 
 
 def _raise_out_of_time(number: int, frame: object) -> NoReturn:

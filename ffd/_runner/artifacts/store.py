@@ -35,6 +35,7 @@ from ffd._portable import report_lines
 from ffd._portable.checkpoint_dir import is_inside, is_kept
 from ffd._portable.report_lines import OldArtifact, Record, TaskWarning
 from ffd._runner.artifacts import ARTIFACT, gang_exchange, room
+from ffd._runner.artifacts.failure_store import keep_stored
 from ffd._runner.artifacts.gang_changes import InitialFiles
 from ffd._runner.artifacts.leftovers import record_path
 from ffd._runner.artifacts.missing import missing_artifact_text
@@ -173,6 +174,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
                 errors.append(error)
                 places.insert(0, _rescue(setup, artifact))
     if errors:
+        keep_stored(setup, records)
         raise _copy_error(errors[0], places)
     return records
 

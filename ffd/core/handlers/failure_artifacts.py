@@ -106,8 +106,9 @@ def artifacts_stored(context: StepContext, report: reports.FailureArtifactsStore
 
 
 def record_artifacts(context: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
-    """Record the `store_on_failure` artifacts that the replica `rank` uploaded. Skip duplicates and invalid entries.
+    """Record the artifacts that the replica `rank` of a failing attempt uploaded. Skip duplicates and invalid entries.
 
+    These are the artifacts with `store_on_failure`, or all stored ones if the attempt fails only for another artifact.
     `values` maps artifact names to their URI, size and hash. Each replica has its own copy, so to keep the list short,
     only `MAX_RANKS_COUNT` ranks are recorded, plus any services that precede them.
     """
@@ -121,7 +122,8 @@ def record_artifacts(context: StepContext, attempt: AttemptId, rank: int, values
 
     recorded = {each.name for each in item.failure_artifacts if (each.attempt, each.rank) == (attempt.attempt, rank)}
     added = []
-    for name in task.vertex.spec.stored_on_failure:
+    spec = task.vertex.spec
+    for name in dict.fromkeys((*spec.stored_on_failure, *filter(spec.is_stored_artifact, spec.outputs))):
         if name not in recorded and is_valid_upload(values.get(name), live.row.project):
             upload = values[name]
             uri = str(upload["uri"])

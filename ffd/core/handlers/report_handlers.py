@@ -520,7 +520,9 @@ def _end_attempt(
     else:
         if spec.stored_on_failure:
             # A replica that succeeded before the stop reached it reported its `store_on_failure` artifacts as outputs.
-            record_artifacts(context, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
+            values = {**attempt.outputs, **outputs}
+            uploads = {name: values.get(name) for name in spec.stored_on_failure}
+            record_artifacts(context, attempt_id, spec.gang.lead_rank, uploads)
         if cause is not None and (early_error := note_failure(context, attempt_id, attempt, cause)) is not None:
             cause = early_error.cause()
         final_warnings = with_lost_progress({}, item, attempt, outcome)

@@ -215,6 +215,6 @@ def _describe_error(error: report_lines.ArtifactError) -> tuple[str, str]:
     name, code, path = error
     if code in INPUT_ERROR_MESSAGES:
         return "input", f"{INPUT_PREFIX} {name}: {INPUT_ERROR_MESSAGES[code].format(path)}"
-    if code in _OUTPUT_ERROR_MESSAGES:
+    if code in report_lines.ERRORS_AFTER_SUCCESS:
         return "output", f"artifact {name}: {_OUTPUT_ERROR_MESSAGES[code].format(path, name)}"
     return "error", f"artifact {name}: {ERROR_MESSAGES[code].format(path, name)}"
