@@ -1,7 +1,8 @@
 """Decide whether a cached result is still valid although inputs outside its cache key may have changed.
 
 `handlers.cache_lookup` stores `unkeyed_inputs` with each new result. When it finds a result, it asks `rerun_reason`
-whether to run the task anyway. If not, `hit_doubts` gives the hit's *doubts*: warnings that the result may be wrong.
+and `series_rerun_reason` whether to run the task anyway. If not, `hit_doubts` gives the hit's *doubts*: warnings that
+the result may be wrong.
 
 A result is stored with a digest of each known input that its key leaves out, and with the versions of the files that
 its task read and wrote (see `reads`). If one of them has changed, the task runs again. A hit gets a doubt instead if:
@@ -42,6 +43,7 @@ from ffd.core.workflow.same_work import encode, has_path
 
 NOTED_ARGUMENTS_COUNT: Final = 50
 DIGEST_BYTES: Final = 8
+_OVERWRITTEN_HINT: Final = "if that does not matter, set `accept_doubts: [cached_overwritten]`"
 
 
 def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: Reads) -> Unkeyed | None:
@@ -81,31 +83,31 @@ def _changed_files(before: Unkeyed | None, live: LiveWorkflow, task: Task, reads
     return [name for name in names if name not in parents]
 
 
-def rerun_reason(
-    results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask, item: int, reads: ChangedReads
-) -> str:
-    """Return why an item must run although `result` is cached under its `key`, or ""."""
-    spec = task.vertex.spec
-    if spec.cache is None or spec.cache.rerun_on_change is False:
+def rerun_reason(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: int, reads: ChangedReads) -> str:
+    """Return why an item must run although a result has its key, or "". `before` was stored with that result."""
+    if task.cache is None or task.cache.rerun_on_change is False:
         return ""
-    before = results.unkeyed_inputs(key)
-    if spec.cache.follows_inputs:
-        files = _changed_files(before, live, spec, reads)
+    if task.cache.follows_inputs:
+        files = _changed_files(before, live, task, reads)
         has_only_lost_data = set(reads.gone) >= {*files, *reads.changed} and not any(map(is_source, files))
         if not has_only_lost_data:
             return f"was made before {some(files)} changed"
         if reads.unchecked:
             return f"depends on {some(reads.unchecked)}, which ffd could not read"
-        if reordered := _reordered_arguments(before, live, spec, item):
+        if reordered := _reordered_arguments(before, live, task, item):
             return f"had the keys of {reordered} in another order"
-    if "cached_overwritten" in spec.accept_doubts:
-        return ""
-    hint = "if that does not matter, set `accept_doubts: [cached_overwritten]`"
-    if reads.overwritten:
-        return f"wrote {some(reads.overwritten)}, which was since changed or deleted; {hint}"
-    if problem := _series_problem(results, key, result, live, task):
-        return f"{problem}; {hint}"
+    if reads.overwritten and "cached_overwritten" not in task.accept_doubts:
+        return f"wrote {some(reads.overwritten)}, which was since changed or deleted; {_OVERWRITTEN_HINT}"
     return ""
+
+
+def series_rerun_reason(results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask) -> str:
+    """Return why a task must run because of a later result in its series, or "". `result` is cached under `key`."""
+    spec = task.vertex.spec
+    if spec.cache is None or spec.cache.rerun_on_change is False or "cached_overwritten" in spec.accept_doubts:
+        return ""
+    problem = _series_problem(results, key, result, live, task)
+    return f"{problem}; {_OVERWRITTEN_HINT}" if problem else ""
 
 
 def _series_problem(results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask) -> str:

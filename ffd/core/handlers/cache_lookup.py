@@ -21,7 +21,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
-from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, unkeyed_inputs
+from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, series_rerun_reason, unkeyed_inputs
 from ffd.core.cache.misses import explain_miss, key_parts, may_record
 from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT, added_reads, reads_limit_bytes
 from ffd.core.effects import CheckArtifacts, ReadsCheck
@@ -154,14 +154,15 @@ def _reuse(
     reads: ChangedReads,
 ) -> bool:
     """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run."""
-    if reason := rerun_reason(context.state.result_cache, key, result, live, task, number, reads):
+    results = context.state.result_cache
+    reason = rerun_reason(results.unkeyed_inputs(key), live, task.vertex.spec, number, reads)
+    reason = reason or series_rerun_reason(results, key, result, live, task)
+    if reason:
         _record_rejection(context, live, task, number, result, reason)
         return False
     attempt = AttemptId(live.row.id, task.vertex.spec.name, number, task.items[number].number)
     raise_for_cached(context, live, attempt, result)
-    raise_for_item(
-        context, live, attempt, hit_doubts(context.state.result_cache, key, result, live, task, number, reads)
-    )
+    raise_for_item(context, live, attempt, hit_doubts(results, key, result, live, task, number, reads))
     context.emit(ev.ItemEnded(attempt, "succeeded", None, result))
     return True
 
