@@ -36,7 +36,8 @@ REMEMBERED_COUNT = 32  # Each item of a fan-out has the same script.
 COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#+[^"'#\n]*$""", re.MULTILINE)
 WORD = re.compile(r"[\w./+@%$-]+")  # a name in text that is not shell code
 _IMPORT = re.compile(
-    r"""(?:^|;|-c ["']?)[ \t]*(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^()]*\)|[\w.,* \t]*)""", re.MULTILINE
+    r"""(?:^|;|-c ["']?)[ \t]*(?:lazy[ \t]+)?(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^()]*\)|[\w.,* \t]*)""",
+    re.MULTILINE,
 )
 _MAKE_OPTION = re.compile(r" -([Cf]) *(\S+)")
 _BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|nohup|env|srun|timeout|\d+[smhd]?|uv|run", re.DOTALL)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from ffd._portable.command_words import parse_command
+from ffd._portable.command_words import parse_command, parse_imports
 from ffd._portable.program_files import TEXTS_COUNT, has_name, program_files, shell_scripts, used_files
 
 PROJECT = {
@@ -76,3 +76,9 @@ def test_any_text_can_be_searched() -> None:
 )
 def test_a_path_is_read_as_the_shell_reads_it(script: str, path: str, role: str) -> None:
     assert {word.path: word.role for word in parse_command(script)}[path] == role
+
+
+@pytest.mark.parametrize("statement", ["import a.b, c", "from a import b as c", "from . import (a,\n b)"])
+def test_a_lazy_import_names_the_same_modules(statement):
+    eager = list(parse_imports(statement, ""))
+    assert eager and list(parse_imports(f"lazy {statement}", "")) == eager

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from ffd._portable.task_fields import PYTHON_LABEL
 from ffd.cli.python_source import build_document
 from ffd.errors import Refusal
-from ffd.sdk._authoring.graph_source import graph_edits
+from ffd.sdk._authoring.graph_source import graph_edits, imported_statements
 from ffd.sdk.snapshots.archive import Archive
 from ffd.sdk.snapshots.upload import UNNAMED_DOCUMENT
 
@@ -84,10 +84,9 @@ def _find_origin(files: dict[str, bytes], name: object, line: int) -> _Origin | 
     for path, text in files.items():
         if b"workflow" not in text:
             continue
-        with suppress(SyntaxError, ValueError, RecursionError):
-            for node in ast.parse(text).body:
-                if isinstance(node, ast.FunctionDef) and _may_build(node, name, line):
-                    found.append(_Origin(path, node.name, node.decorator_list[0].lineno))
+        for node in imported_statements(text):
+            if isinstance(node, ast.FunctionDef) and _may_build(node, name, line):
+                found.append(_Origin(path, node.name, node.decorator_list[0].lineno))
     if len(found) > 1:
         found = [origin for origin in found if origin.line == line]
     return found[0] if len(found) == 1 else None

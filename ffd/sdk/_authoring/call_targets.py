@@ -15,7 +15,7 @@ from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._authoring.project_imports import import_directory, imported_modules
 from ffd.sdk.task_api.lines import notice
 
-_RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
+_RELATIVE_IMPORT = re.compile(rb"^\s*(?:lazy\s+)?from\s+\.", re.MULTILINE)
 
 
 def target_of(

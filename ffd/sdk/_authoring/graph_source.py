@@ -22,6 +22,8 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 _CALL_TARGET = re.compile(r'"call": "[\w.]+:(\w+)(?:\.with_\w+)*"')
+# The CLI also reads these files, and its Python may be too old for `lazy import`.
+_LAZY = re.compile(rb"^([ \t]*)lazy[ \t]+(?=(?:import|from)[ \t])", re.MULTILINE)
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -156,7 +158,7 @@ def _reached(statements: list[_Statement], start: set[str]) -> set[str]:
 
 def _parse(text: bytes) -> list[ast.stmt]:
     try:
-        return ast.parse(text).body
+        return ast.parse(_LAZY.sub(rb"\1", text)).body
     except (SyntaxError, ValueError, RecursionError):
         return []
 

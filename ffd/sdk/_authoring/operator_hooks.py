@@ -36,21 +36,32 @@ _ANNOTATIONS = ("annotation", "returns")  # They may be kept as text.
 
 
 @contextmanager
-def checking_operators(is_own_file: Callable[[str], bool]) -> Iterator[None]:
-    """Apply the changes in this block to the functions that exist now, in the files that `is_own_file` selects."""
-    by_file: dict[str, list[FunctionType]] = {}
-    for each in _all_objects():
-        if type(each) is FunctionType:
-            by_file.setdefault(each.__code__.co_filename, []).append(each)
+def checking_operators(is_own_file: Callable[[str], bool]) -> Iterator[Callable[[str], None]]:
+    """Apply the changes in this block to the functions in the files that `is_own_file` selects.
+
+    Yield a function to call with each file that is imported in the block, as after `lazy import`.
+    """
     originals = []
-    try:
-        for path in filter(is_own_file, by_file):
+
+    def rewrite(is_selected: Callable[[str], bool]) -> None:
+        by_file: dict[str, list[FunctionType]] = {}
+        for each in _all_objects():
+            if type(each) is FunctionType:
+                by_file.setdefault(each.__code__.co_filename, []).append(each)
+        for path in filter(is_selected, by_file):
             rewritten = _rewritten_code(path)
             for function in by_file[path]:
                 if function.__code__ in rewritten:
                     originals.append((function, function.__code__))
                     function.__code__ = rewritten[function.__code__]
-        yield
+
+    def on_import(path: str) -> None:
+        if is_own_file(path):
+            rewrite(path.__eq__)
+
+    try:
+        rewrite(is_own_file)
+        yield on_import
     finally:
         for function, code in originals:
             function.__code__ = code

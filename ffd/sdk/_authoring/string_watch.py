@@ -13,7 +13,7 @@ import os
 import re
 import sys
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import PurePath
 from types import FrameType
@@ -44,8 +44,11 @@ _LIBRARY = re.compile(rf"<frozen |{re.escape(os.path.dirname(os.__file__))}/|.*/
 
 
 @contextmanager
-def watching_strings(formatted: Mapping[str, Value]) -> Iterator[None]:
-    """Warn of the operations in this block on strings that contain one of the `formatted` placeholders."""
+def watching_strings(formatted: Mapping[str, Value], on_import: Callable[[str], None]) -> Iterator[None]:
+    """Warn of the operations in this block on strings that contain one of the `formatted` placeholders.
+
+    Also call `on_import` with the path of each module that is imported, because Python has only one profile function.
+    """
 
     def watch(frame: FrameType, event: str, function: Any) -> None:
         if event == "c_call" and getattr(function, "__name__", "") in METHODS:
@@ -54,6 +57,8 @@ def watching_strings(formatted: Mapping[str, Value]) -> Iterator[None]:
             operation = f"{PATH_MODULES[_module(frame)]}.{frame.f_code.co_name}"
             subject = frame.f_locals.get("string" if _module(frame) == "re" else frame.f_code.co_varnames[0])
             check(frame.f_back, operation, subject)
+        elif event == "return" and frame.f_code.co_name == "<module>":
+            on_import(frame.f_code.co_filename)
 
     def check(caller: FrameType | None, operation: str, subject: object) -> None:
         if caller is None or _module(caller) == "ffd" or _LIBRARY.match(caller.f_code.co_filename):

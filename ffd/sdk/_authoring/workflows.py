@@ -218,7 +218,7 @@ class Workflow:
             stack.callback(cuts.reset, cuts.set({}))
             stack.callback(named_params.reset, named_params.set(named_files))
             operators = checking_operators(lambda file: file == path or is_project_file(file, draft.root))
-            with operators, watching_strings(formatted.get()):
+            with operators as on_import, watching_strings(formatted.get(), on_import):
                 returned = function(**values)
             refuse_cut_placeholders([fields for _, fields in draft.tasks.values()])
             assumptions.get().add_checks(header)
