@@ -218,11 +218,12 @@ class Calls:
         reason = why_unreachable(raised) or "the server closed the connection"
         if isinstance(raised, asyncio.TimeoutError):
             reason = f"the daemon did not answer within {CALL_S:g} s"
-        hint = (
-            "start a daemon with `ffd daemon start`, or run a workflow without one by calling `execute`"
-            if is_local
-            else "run `ffd config view --origin` to see where this address is configured"
-        )
+        if not is_local:
+            hint = "run `ffd config view --origin` to see where this address is configured"
+        elif is_standalone():
+            hint = "start a daemon with `ffd daemon start`, because this copy of the SDK cannot start one"
+        else:
+            hint = "start a daemon with `ffd daemon start`, or run a workflow without one by calling `execute`"
         summary = "lost the connection to the daemon" if self._reached else "cannot reach a daemon"
         return Unavailable(f"{summary} at {address}: {reason}", hint=hint)
 

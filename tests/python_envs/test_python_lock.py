@@ -124,6 +124,12 @@ def test_a_mistake_gets_a_clear_error(machine: Machine, request_: dict[str, obje
         machine.resolve(**request_)
 
 
+def test_a_requirement_of_ffd_that_cannot_be_met_is_called_unnecessary(machine: Machine) -> None:
+    with pytest.raises(Refusal) as caught:
+        machine.resolve(requirements=["flowforge-daemon"])
+    assert caught.value.hint.startswith("remove flowforge-daemon from the requirements")
+
+
 @pytest.mark.full
 def test_nested_files_and_local_wheels_work_and_their_content_is_part_of_the_lock(machine: Machine) -> None:
     wheel(machine.root / "conf/wheels", "low", "1.0")

@@ -252,7 +252,8 @@ def test_a_lasting_daemon_is_used_also_by_the_standalone_sdk(state: Path, tmp_pa
         path.write_bytes(content)
     program = f"import sys; sys.path.append(sys.argv[1]); import ffd; print(ffd.execute({QUICK}))"
     command = [sys.executable, "-I", "-S", "-c", program, tmp_path / "sdk"]
-    assert "cannot reach a daemon" in subprocess.run(command, capture_output=True, text=True).stderr
+    error = subprocess.run(command, capture_output=True, text=True).stderr
+    assert "cannot reach a daemon" in error and "this copy of the SDK cannot start one" in error
     assert run_ffd("daemon", "start").returncode == 0
     try:
         assert subprocess.check_output(command, text=True) == "<ffd run quick.1 succeeded>\n"

@@ -18,6 +18,7 @@ MIN_VERSION = (0, 13)  # an older uv in an image is not used
 PYPI = "--index-url https://pypi.org/simple"
 ERROR_LINES, ERROR_CHARS = 200, 600  # the lines of uv's output that are searched for its error, and the length quoted
 _RETRY_DELAYS_S = (2, 4, 8, 16, 30, 30, 30)  # after uv's own retries, which end within seconds
+_FFD_HINT = "remove flowforge-daemon from the requirements, because a task can import ffd without it"
 _TRANSIENT = re.compile(r"Request failed after \d+ retr|HTTP status server error|429 Too Many Requests")
 DEFAULTS = {
     "UV_LOCK_TIMEOUT": "3600",  # by default uv gives up after 300 s if another process is installing the same package
@@ -83,7 +84,10 @@ class Uv:
             if process.returncode:
                 error = re.split(r"(?m)^error: ", "".join(lines), maxsplit=1)[-1]
                 error = re.sub(r"\n\s*cause:", ":", error.partition("\nhint: ")[0])  # the log has the hints
-                raise Refusal(" ".join(error.split())[:ERROR_CHARS] or f"uv exited with code {process.returncode}")
+                message = " ".join(error.split())[:ERROR_CHARS] or f"uv exited with code {process.returncode}"
+                if "flowforge-daemon" in error:
+                    raise Refusal(message.rstrip("."), hint=_FFD_HINT)
+                raise Refusal(message)
             output.seek(0)
             return output.read().decode()
 

@@ -47,6 +47,7 @@ else:  # This is the copy.
 SETTINGS_VARIABLE = "FFD_SUBMITTED"  # NAME=VALUE,NAME=VALUE with percent escapes; a name can repeat
 DIRECTORY_VARIABLE = "FFD_SUBMITTED_HOOK"  # for commands that set PYTHONPATH themselves
 OPT_OUT_VARIABLE = "FFD_CURRENT_FILES"  # A command sets it to 1 for a program that must read the files as they are.
+SELF_UPDATE_HINT = f"; a task that updates its own code needs `env {OPT_OUT_VARIABLE}=1 python`"
 OPTED_OUT = "opted-out"  # A Python process has that variable.
 STARTED = "started"  # A Python process has the hook.
 CHILD_BEGAN, CHILD_ENDED = "began", "ended"  # A process has children that may not be Python: its ID and the time.
@@ -137,7 +138,7 @@ class _Hook:
                 return
             self.note(verdict, key)
             if verdict == texts.OLDER:
-                _tell(older_text_notice(key))
+                _tell(older_text_notice(key) + (SELF_UPDATE_HINT if key.endswith(".py") else ""))
         except OSError:  # The disk is full.
             pass
 
