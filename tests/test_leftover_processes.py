@@ -20,7 +20,7 @@ def test_leak():
 """
 
 
-@pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux and a Python with os.pidfd_open")
+@pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 def test_a_detached_process_fails_the_session(tmp_path):
     (tmp_path / "test_leak.py").write_text(LEAKING_TEST)
     env = {**os.environ, "PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

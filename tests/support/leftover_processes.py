@@ -11,14 +11,17 @@ import resource
 import secrets
 import select
 import signal
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from ffd.plugins._runtime.local.processes import pidfd_open, pidfd_send_signal
+
 SESSION_ID = 2**40 + secrets.randbits(40)
-IS_SUPPORTED = hasattr(os, "pidfd_open")
+IS_SUPPORTED = sys.platform == "linux"
 EXIT_S = 20.0  # how long the processes of the last tests may take to exit
 
 
@@ -50,8 +53,8 @@ def pytest_sessionfinish(session):
         return
     deadline_s = time.monotonic() + EXIT_S
     for pid, description in session_processes().items():
-        with suppress(OSError), os.fdopen(os.pidfd_open(pid)) as process:
+        with suppress(OSError), os.fdopen(pidfd_open(pid)) as process:
             if not select.select([process], [], [], max(0, deadline_s - time.monotonic()))[0]:
-                signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+                pidfd_send_signal(process.fileno(), signal.SIGKILL)
                 print(f"\nFAILED: process {pid} was left running by {description}")
                 session.exitstatus = pytest.ExitCode.TESTS_FAILED

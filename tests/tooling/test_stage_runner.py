@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import tomllib
 from pathlib import Path
@@ -103,7 +102,7 @@ class TestReruns:
         assert result.flaky and result.errors == ["cannot collect test_broken.py"]
 
     @pytest.mark.full
-    @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="finding leftover processes needs pidfd_open")
+    @pytest.mark.skipif(sys.platform != "linux", reason="finding leftover processes needs Linux")
     def test_a_flaky_test_does_not_hide_a_leftover_process(self, run_tests) -> None:
         leak = "from support import leftover_processes\nleftover_processes.EXIT_S = 0\n"
         leak += "def test_leak(): subprocess.Popen(['sleep', '60'])\n"

@@ -47,12 +47,17 @@ def _differences(first: Any, second: Any) -> list[tuple[str, str]] | None:
 
 
 def _compare(compare: Callable[[Any, Any], Any], left: Any, right: Any) -> Any:
+    """Apply an operator such as `==`. Return a `Decision` if the values of placeholders could change the result.
+
+    If no expression can state that condition, warn and return Python's result for the text.
+    """
     is_equality, operation = compare in (operator.eq, operator.ne), f"`{SYMBOLS[compare]}`"
     if isinstance(left, str) and isinstance(right, str):
         text, other = (own, right) if (own := PartialText.of(left)) else (PartialText.of(right), left)
         if text is None:
             return compare(left, right)
         operands = str.__str__(left), str.__str__(right)
+        # The result is certain if the strings are identical or can never be equal, or if their order is known.
         if not _differences(*operands) if is_equality else text.is_ordered_with(other):
             return compare(*operands)
         return text.decide(operation, f"({{}} {SYMBOLS[compare]} {{}})", operands, compare(*operands))
@@ -77,7 +82,9 @@ def _comparison(compare: Callable[[Any, Any], Any]) -> Callable[[Operand, Operan
 
 
 def _check_lookup(key: Any, candidates: Any, operation: str) -> None:
-    """Check that `key` equals none of the `candidates` that it differs from now.
+    """Have the workflow check at run time that `key` still differs from the `candidates` that it differs from now.
+
+    Calling `bool` on a `Decision` records that assumption.
 
     If both strings have placeholders, the code probably means to tell them apart, so it only gets a warning.
     """
@@ -135,7 +142,10 @@ def _range(_: Any, /, *bounds: Any) -> Any:
 
 
 def _reading_text(function: Any, /, *arguments: Any, **options: Any) -> Any:
-    """Call a function that reads the characters of its first argument, or of the second after a replacement."""
+    """Call a function that reads a string's characters, and warn if the string has a placeholder.
+
+    The string is the first argument, or the second for a pattern's `sub` and `subn`.
+    """
     index = function.__name__ in ("sub", "subn")
     if text := PartialText.of(arguments[index] if len(arguments) > index else options.get("string")):
         text.warn(f"{function.__name__}()")
@@ -192,7 +202,8 @@ CHECKED_NAMES = frozenset({
 class Operand:
     """A value in the user's code. Its operators are the value's own, except on strings with placeholders.
 
-    If it `is_deferred`, a comparison that depends on a placeholder gives a placeholder.
+    `operator_hooks` shows which code calls each method. `is_deferred` is set inside `when=`, where a comparison that
+    depends on a placeholder gives a placeholder, and so is decided at run time.
     """
 
     def __init__(self, value: Any, is_deferred: bool = False) -> None:

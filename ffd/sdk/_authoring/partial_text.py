@@ -64,7 +64,10 @@ class PartialText:
         warn_of_text(operation, self.values[0].source)
 
     def decide(self, operation: str, form: str, operands: Sequence[Any], outcome: bool) -> Decision | bool:
-        """Return the condition `form` on the `operands`. Warn and return `outcome` if no expression can state it."""
+        """Return a `Decision` whose expression is the template `form`, such as `({} == {})`, filled with `operands`.
+
+        `outcome` is Python's result for the text. If an operand has no expression, warn and return `outcome` itself.
+        """
         try:
             return Decision(form.format(*map(cel, operands)), outcome)
         except AuthoringError:  # For example, an expression would format a float differently.
@@ -154,6 +157,7 @@ class PartialText:
         result, limits = self.text[start : stop : key.step], []
         if key.step not in (None, 1):
             return self._cut("a slice", result)
+        # A bound beyond the text, as in `path[:63]`, cuts nothing if the value is no longer. The workflow checks that.
         for bound, given, sign in ((start, key.start, -1), (stop, key.stop, 1)):
             if bound is None or self._is_outside_placeholders(bound, given):
                 continue
@@ -171,7 +175,11 @@ class PartialText:
         return result
 
     def _is_outside_placeholders(self, bound: int, given: Any, may_touch: bool = True) -> bool:
-        """Return whether a position is in the first or last piece, or was found in the text between placeholders."""
+        """Return whether the index `bound` points to the same constant text for all values of the placeholders.
+
+        That is so in the first and last piece. In another piece, the user's index `given` must come from a search or
+        from `len`. With `may_touch`, the index may also be directly after a placeholder.
+        """
         if -len(self.pieces[-1]) <= bound <= len(self.pieces[0]):
             return True
         if not isinstance(given, (Position, Length)):

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 TRY_TIMEOUT_S = 30.0  # timeout for a single try, after which the connection is considered dead
 LAST_TRY_TIMEOUT_S = 2.0  # minimum timeout for a try, even if the call's deadline has passed
-PROTOBUF_MAJORS = ("5", "6")  # generated code supports its own major version of protobuf and the next one
+PROTOBUF_MAJORS = ("7", "8")  # generated code supports its own major version of protobuf and the next one
 OUTAGE_NOTICE_S = 5.0  # do not warn about shorter outages, such as a quick restart
 
 

@@ -81,7 +81,7 @@ def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
     try:
         if mark_of(pid) != mark:
             return False
-        _pidfd_send_signal(fd, signum)
+        pidfd_send_signal(fd, signum)
     except ProcessLookupError, PermissionError:  # The process exited or switched to another user.
         return False
     finally:
@@ -111,7 +111,7 @@ def pidfd_open(pid: int) -> int:
     return _syscall(_PIDFD_OPEN, pid, 0)
 
 
-def _pidfd_send_signal(fd: int, signum: int) -> None:
+def pidfd_send_signal(fd: int, signum: int) -> None:
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(fd, signum)
     else:
