@@ -26,20 +26,25 @@ if TYPE_CHECKING:
 
 
 class Plan(TypedDict, total=False):
-    """The wrapper's instructions, from `ffd.plugins._runtime.staging`."""
+    """The wrapper's instructions, from `ffd.plugins._runtime.staging`.
+
+    In the comments, "with X" means that the key applies only to a task that has X. A *stored* artifact is one that the
+    wrapper uploads, to the blob store or to the artifact's `to`.
+    """
 
     code: str  # digest of the code snapshot, or ""
     python: dict[str, Any] | None  # the Python environment
     python_host: PythonHost  # where environments are kept, and how uv is run
     sdk: str  # the directory or archive that contains the standalone SDK
     inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
-    sharing: SharingPlan  # set if some of them are read-only, and the runtime has a place for those
+    sharing: SharingPlan  # set if some inputs are read-only, and the runtime can share them between tasks
     checksums: dict[str, str]  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
     editors: dict[str, str]  # URI in `checksums` -> an upstream task that may have changed it on purpose
-    records: str  # where ffd notes who wrote to each artifact path, unless each of `shared` has its own directory
+    records: str  # the directory for notes on who wrote to each artifact path; pods keep them on the volume instead
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
-    work_digest: str  # with stored artifacts, `Launch.work_digest`
-    earlier_files: tuple[str, dict[str, list[str]]]  # a shell script, and its arguments for each stored directory
+    work_digest: str  # with stored artifacts, a hash of the item's work, to tell whether an earlier run did the same
+    # The shell functions that move aside an earlier run's files, and their arguments for each stored directory.
+    earlier_files: tuple[str, dict[str, list[str]]]
     workdir: str  # the task's `workdir`
     is_gang: bool  # the attempt has several replicas
     ranks: int  # the number of replicas that must finish before rank 0 stores the artifacts
@@ -55,31 +60,31 @@ class Plan(TypedDict, total=False):
     loses_checkpoint: bool  # $FFD_CHECKPOINT_DIR is deleted with the pod
     progress_s: float  # with `checkpoint`, how long the program must outlive a new file for that to be progress
     checkpoint: str  # a relative `checkpoint.path` to link to $FFD_CHECKPOINT_DIR, or ""
-    files: dict[str, str]  # those of the task's `files` that the runtime does not write
+    files: dict[str, str]  # the entries of the task's `files` that the runtime leaves to the wrapper
     shell: dict[str, Any]  # the settings of `ffd shell`
     original_checkpoint: str  # the checkpoint directory of the task that the shell reproduces, or ""
-    optional_checkpoint: list[str]  # the names of the artifacts with that field
+    optional_checkpoint: list[str]  # the artifacts that may be stored without the checkpoint directory
     stored_on_failure: list[str]  # the names of the artifacts with `store_on_failure`
-    grace_s: float  # with such artifacts, the program's grace period
-    upload_s: float  # and the time for storing them, which follows it
-    metrics: dict[str, Any]  # `Staging.metrics`, if the task has any
+    grace_s: float  # with `stored_on_failure`, the program's grace period
+    upload_s: float  # with `stored_on_failure`, the time for uploads after the grace period
+    metrics: dict[str, Any]  # the task's `metrics`, which say where to read values and which become outputs
     lead_rank: int  # with gang roles, the first rank of the first role that is not a service
     service: ServicePlan  # set if the replica's gang role is a service
     dns_delay_s: float  # set if a service's host name appears in DNS only about this long after its start
-    each: str  # `checkpoint.each`
-    each_generation: int  # changes when the task starts over
+    each: str  # `checkpoint.each`, the file that the program writes last in each checkpoint
+    each_generation: int  # with `each`, a number that changes when the task starts over
     each_dir: str  # another path to the checkpoint directory, on the same mount as `kept_dir`
     kept_dir: str  # the runtime's directory for the links to the checkpoints, if it has one
-    kept_bytes: int  # the limit for their total size
+    kept_bytes: int  # with `each`, the limit for the total size of the kept checkpoints
     submitter: str  # with `each`, who submitted the run
     read_checkpoint: list[str]  # the path and digest of the checkpoint that is the item's value
-    implicit_artifact: str  # `Staging.implicit_artifact`, if there is one
-    is_python_task: bool  # `Staging.is_python_task`
-    stores_unsaved: bool  # `Staging.stores_unsaved`
-    later_commands: dict[str, list[str]]  # `Staging.later_commands`, if there are any
-    split_data: dict[str, str]  # `Staging.split_data`, if there is any
+    implicit_artifact: str  # the name in `stored` that ffd added to a one-line job, which need not write any file
+    is_python_task: bool  # the task calls a function of a Python workflow (see `function_files`)
+    stores_unsaved: bool  # with `is_python_task`, a pod stores the files that the function wrote but did not return
+    later_commands: dict[str, list[str]]  # downstream task -> its `workdir` and command (see `changed_code`)
+    split_data: dict[str, str]  # a sweep's private copy of a data directory -> the user's original (see `new_data`)
     items_count: int  # with `split_data`, the number of the task's items
-    unlaunched_items: list[int]  # with `split_data`, those that ended without running
+    unlaunched_items: list[int]  # with `split_data`, the items that ended without running, such as cache hits
 
 
 class StagingError(Exception):

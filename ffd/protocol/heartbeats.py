@@ -26,7 +26,9 @@ REQUEST_HEADER = "ffd-heartbeats"
 INTERVAL_HEADER = "ffd-heartbeat-ms"
 CUT_OFF = "the response was cut off"
 MISSED_COUNT = 3  # a peer is dead after this many checks in a row that find no new data
-SESSION_MISSED_COUNT = 9  # at least as long as `tcp.SESSION_CLIENT`, wherever between two heartbeats a gap begins
+# The limit for a session, such as a shell. It tolerates an outage as long as `tcp.SESSION_CLIENT` does, even one that
+# begins just before a heartbeat is due.
+SESSION_MISSED_COUNT = 9
 MIN_CHECK_S = 5.0  # checks are one heartbeat apart, but no less than this
 FULL_WINDOW_BYTES = 16 << 10  # with less room than this, flow control may be holding back the peer's data
 

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 def check_nodes(session: Session, config: Config) -> list[Finding]:
-    """Return a warning for each kind of problem, with the first node that has it, and for early errors and a stall."""
+    """Return a warning for each kind of problem, with the first node that has it, and for early errors and a stall.
+
+    In a *stall*, GPUs that are reserved for a gang stay unused while other work waits.
+    """
 
     async def fetch() -> tuple[list[NodePage], OverviewPage | None]:
         async with session.client(config) as client:

@@ -239,7 +239,7 @@ def _filling(directory: str) -> Iterator[str]:
 
 
 async def _lock_files(client: Client, blobs: BlobClient, ref: str) -> dict[str, bytes]:
-    """Download the lock file of each Python environment that the workflow has resolved, by the resolver's name."""
+    """Download the lock file of each Python environment of the workflow, by the task that resolved it."""
     from ffd.core.packed_env import python_request
     from ffd.sdk.blob_store.transfer import download, parse_uri
 

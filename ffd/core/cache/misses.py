@@ -55,6 +55,8 @@ LABELS: Final[dict[str, str]] = {
     "upstream": "the result of {}",
     "submitter": "the user whose secrets it gets",
 }
+# A task's `env` also holds other fields, such as `inputs`. `packed_env.entry_kind` says which field an entry holds.
+# These entries are stored as parts of the given kind.
 _PART_BY_ENTRY_KIND: Final = {
     "input": "input",
     "artifact": "artifact",
@@ -62,7 +64,8 @@ _PART_BY_ENTRY_KIND: Final = {
     "python_lock": "python",
     "python_request": "python",
 }
-_FIELD_BY_ENTRY_KIND: Final = {  # Stored digests have these entries of `env` as variables.
+# These entries are stored with the kind "variable", but a message names the given field of the workflow file.
+_FIELD_BY_ENTRY_KIND: Final = {
     "metrics": "metrics.{}",
     "inherit_env": "inherit_env",
     "not_confidential": "secrets",
@@ -92,7 +95,8 @@ def key_parts(
         return None
     snapshot = ""
     if "code" in digests:
-        # The blob collector keeps each blob whose digest is in a row. A snapshot must still go with its runs.
+        # The blob collector keeps each blob whose lowercase digest is in a row. Upper case hides this digest from it,
+        # so that a cached result does not keep the snapshot after its runs are deleted.
         snapshot = live.row.code.upper()
     return KeyParts(slot_of(live, task, item), digests, snapshot)
 
@@ -159,6 +163,7 @@ def _task_parts(live: LiveWorkflow, spec: Task) -> list[Part]:
     parts: list[Part] = [("file", path, digest) for path, digest in declared_files(spec, row.file_digests)]
     if has_personal_secrets(live, spec):
         parts.append(("submitter", "", row.by))
+    # `cache.key` replaces the code and the upstream results. Neither affects the resolving of a Python environment.
     if cache.key or spec.resolves_python:
         return parts
     if not row.code:
@@ -178,6 +183,7 @@ def _task_parts(live: LiveWorkflow, spec: Task) -> list[Part]:
 def _item_parts(
     live: LiveWorkflow, task: LiveTask, item: int, shared_files: dict[str, str], reads_params: bool
 ) -> list[Part]:
+    """Return the parts that are evaluated for each item: its value, and either `cache.key` or the task's fields."""
     spec = task.vertex.spec
     assert spec.cache is not None
     values = ExprContext(live, spec, item)

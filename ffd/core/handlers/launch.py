@@ -67,7 +67,7 @@ def begin(context: StepContext, event: ev.ItemAdmitted) -> None:
         context.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
 
-    for program in request.roles or (request,):
+    for program in request.roles or (request,):  # In Bash arithmetic, an expression's value could run a command.
         if unsafe_value := arithmetic_error(program.script, program.env):
             context.emit(ev.AttemptEnded(event.attempt, "failed", Cause("input", unsafe_value, lost_input=""), {}))
             return
@@ -229,7 +229,7 @@ def _request_for(
             request = replace(request, inputs=(*request.inputs, *named_by_path))
     if request.inputs or request.upstream_artifacts:
         request = _with_changed_inputs(live, live_task, request)
-    if live.row.after is not None:
+    if live.row.after is not None:  # The workflow waited for another run, which the `FFD_AFTER*` variables describe.
         variables = after_variables(live.row.after, task)
         literal = {name: ("", value, "") for name, value in variables.items() if "$" in value}
         request = replace(

@@ -1,4 +1,8 @@
-"""The part of an attempt's row that records a service's restarts (see `handlers.faults.service_failures`)."""
+"""The part of an attempt's row that records a service's restarts (see `handlers.faults.service_failures`).
+
+A *service* is a part of a gang that supports the rest, such as an inference server for a trainer. Its program can
+restart within the attempt. A replica that keeps failing reports only some restarts (see `_runner.service_restarts`).
+"""
 
 from __future__ import annotations
 
@@ -12,5 +16,5 @@ class ServiceRestarts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int  # of the latest restart that the replica has reported, counted from 1
     at_ms: int  # when the program failed before that restart
     error: str  # how it failed, such as `exit code 1: KeyError: 'x'`
-    is_complete: bool = True  # False if the replica no longer reports every restart at once
+    is_complete: bool = True  # False if later restarts may be unreported, so that `number` is only a lower bound
     first_at_ms: int = 0  # when the program failed before the first reported restart

@@ -1,7 +1,8 @@
 """Convert the arguments and results of a typed `@ffd.task` to and from JSON, according to their annotations.
 
 A *typed* task receives and returns Python objects, such as dataclasses, instead of plain JSON. A *hint* is an
-annotation.
+annotation. A *placeholder* stands for a value that is known only at run time, such as another task's output (see
+`placeholders`).
 
     annotation                  Python value                        JSON
     tuple[Split, Path]          (Split.TEST, Path("a"))             ["test", "a"]
@@ -9,6 +10,9 @@ annotation.
 
 `_RULES` is the table of supported types. The JSON has no type tags, so parameters and the outputs of other kinds of
 task can supply it too. A running task imports this module only if it is typed.
+
+`convert` does the conversion, and `check_supported` refuses the annotations that it cannot handle. `typed_calls` uses
+`arrives_as_annotated` and `is_storable` to decide whether a task must be typed at all.
 """
 
 from __future__ import annotations
@@ -263,7 +267,10 @@ def is_supported(hint: Any) -> bool:
 def arrives_as_annotated(hint: Any, value: Any, outer: tuple[Any, ...] = ()) -> bool:
     """Return whether a value can have its annotated type after it has passed through JSON without conversion.
 
-    `outer` has the annotations that are being checked for the same placeholder, which ends the recursion.
+    For example, `[1, 2]` arrives as a `list[int]`, but `["a"]` does not arrive as a `list[Path]`.
+
+    A placeholder has no elements to inspect, so it is checked against each nested annotation. `outer` lists the
+    enclosing annotations of that check, which ends the recursion for a type that contains itself.
     """
     if value is None or hint in outer:
         return True
@@ -275,6 +282,7 @@ def arrives_as_annotated(hint: Any, value: Any, outer: tuple[Any, ...] = ()) -> 
 
 
 def _member_arrives(hint: Any, value: Any, outer: tuple[Any, ...]) -> bool:
+    """Answer `arrives_as_annotated` for one member of a union, by checking its type and then the value's elements."""
     cls = _class_of(hint)
     if not _rule_of(hint):  # JSON values can satisfy a type variable, a protocol or a class such as `numbers.Real`.
         is_unchecked = not isinstance(cls, type) or getattr(cls, "_is_protocol", False)
@@ -286,7 +294,7 @@ def _member_arrives(hint: Any, value: Any, outer: tuple[Any, ...]) -> bool:
         return all(arrives_as_annotated(each, value, outer) for each in hints)
     if isinstance(value, dict) and hasattr(cls, "__total__"):
         return all(arrives_as_annotated(each, value.get(name)) for name, each in _field_hints(cls).items())
-    groups: list[Any] = []
+    groups: list[Any] = []  # the elements that each of `hints` describes: a dict's keys and values, or a list's items
     if isinstance(value, dict):
         groups = [value, value.values()]
     elif isinstance(value, (list, tuple)):

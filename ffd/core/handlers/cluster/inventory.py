@@ -21,10 +21,11 @@ def inventory_reported(context: StepContext, report: reports.InventoryReported) 
     """Record the reported nodes, and the start and the end of their problems."""
     nodes = [_as_stored(context, node) if node_problems.has_problems(node) else node for node in report.nodes]
     _record(context, tuple(nodes))
-    extend_to_hosts(context)
+    extend_to_hosts(context)  # A batch system may have lent a new node on a host that is resting.
 
 
 def _as_stored(context: StepContext, reported: Node) -> Node:
+    """Return the reported node, in which each known problem keeps its start time and its override."""
     return node_problems.continued(reported, _known_problems(context, reported.name), context.now_ms)
 
 
