@@ -151,6 +151,8 @@ def test_evaluation_errors(source: str, reason: str) -> None:
         ("params.n + 'a'", "`+` cannot be applied to (int, string)"),
         ("params.x < 1", "`<` cannot be applied to (float, int)"),
         ("params.n +", "unexpected end of expression"),
+        ("(params.n", "unexpected end of expression"),
+        (r"'C:\Übung'", "escape"),
         ("sum(1)", "`sum` takes a list"),
         ("sum(params.s)", "`sum` takes a list"),
         ("avg(['a'])", "cannot be applied to a list of string"),

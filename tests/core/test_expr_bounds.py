@@ -135,32 +135,6 @@ def test_strings_with_nul_or_surrogates_are_rejected(text: str) -> None:
         evaluate(compile_expr("params.j.a", SCOPE), {"params.j": {"a": 1, text: 2}})
 
 
-NULLS = """
-import gc, sys
-from ffd.core.expr import Scope, compile_expr, evaluate
-scope = Scope(params={"j": "dyn", "l": "list<dyn>"})
-sources = ["null", "[null, null]", "{'a': null}", "params.j", "[params.j]", "params.l.map(x, x)", "size(params.l)"]
-programs = [compile_expr(source, scope) for source in sources]
-values = {"params.j": {"a": None}, "params.l": [None, None]}
-for _ in range(20):
-    for program in programs:
-        evaluate(program, values)
-gc.collect()
-before = sys.getrefcount(None)
-for _ in range(3000):
-    for program in programs:
-        evaluate(program, values)
-gc.collect()
-print(abs(sys.getrefcount(None) - before))
-"""
-
-
-def test_null_values_do_not_drain_the_refcount_of_none() -> None:
-    """The CEL library wrongly decrements the reference count of None for each null, which eventually aborts Python."""
-    result = subprocess.run([sys.executable, "-c", NULLS], capture_output=True, check=True, text=True)
-    assert int(result.stdout) < 1_000  # After 21,000 evaluations. Garbage collection causes some drift.
-
-
 LEAK = """
 import resource
 from ffd.core.expr import Scope, compile_expr, evaluate

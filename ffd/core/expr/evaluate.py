@@ -131,10 +131,7 @@ def _run(program: Program, data: dict[str, Any], absent: Mapping[str, ExprError]
 
 
 class _ResultConverter:
-    """A converter from CEL values to plain JSON.
-
-    It never calls `value()` on a CEL null, because of a reference counting bug described in `program.py`.
-    """
+    """A converter from CEL values to plain JSON."""
 
     def __init__(self, program: Program, absent: Mapping[str, ExprError], limits: ExprLimits) -> None:
         self.program = program

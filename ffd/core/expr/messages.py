@@ -62,6 +62,6 @@ def _translate(message: str, offset: int, source: str) -> Problem:
         return Problem("the expression is nested too deeply (the limit is 32)", offset)
     if message.startswith("Syntax error: "):
         message = message.removeprefix("Syntax error: ").partition(" expecting ")[0]
-        message = "unexpected end of expression" if "'<EOF>'" in message else f"syntax error: {message}"
+        message = "unexpected end of expression" if "<EOF>" in message else f"syntax error: {message}"
         return Problem(message, offset, _PYTHON_SYNTAX_HINT if _PYTHON_KEYWORD.search(source) else "")
     return Problem(message.replace("double", "float"), offset)

@@ -9,9 +9,8 @@ replaced by a slot and padded with spaces, so that error columns stay correct:
 
 One environment therefore serves all workflows, and identical expressions share a program.
 
-This package works around three behaviors of cel-expr-python 0.1.3, each covered by a test:
+This package works around two behaviors of cel-expr-python, each covered by a test:
 
-- Converting a CEL null to Python wrongly decrements the reference count of None, which eventually aborts the process.
 - Custom Python functions leak their arguments, so ffd computes functions such as `sum` before calling the library.
 - Maps iterate in random order, so `map` and `filter` are compiled as `(target + []).map(...)`, which rejects maps.
 """
@@ -357,6 +356,8 @@ def _library_compile(source: str, slotted: str, reading: ScanResult) -> tuple[An
         checked = _environment().compile(slotted)
     except RuntimeError as error:
         raise ExprError.of(explain(str(error), source)) from None
+    except UnicodeDecodeError as error:  # The library's message quotes only the first byte of a character.
+        raise ExprError.of(explain(error.object.decode(errors="replace"), source)) from None
     library_type = checked.return_type().name()
     result_type = _RESULT_TYPES.get(library_type)
     if result_type is None:
