@@ -9,7 +9,7 @@ The field mapping is derived on first use. It raises `TypeError` if a field exis
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from types import NoneType
 from typing import Any, NamedTuple, get_args, get_origin
@@ -240,6 +240,11 @@ def encode_json(value: Any) -> bytes:
     return b"" if value == {} else msgspec.json.encode(value)
 
 
+def decode_map[V](entries: Mapping[str, V]) -> dict[str, V]:
+    """Copy a protobuf map, sorted by key. Its own order is random, and differs between processes."""
+    return dict(sorted(entries.items()))
+
+
 def decode_object(data: bytes, field: str) -> dict[str, Any]:
     """Decode a JSON object, treating empty bytes as {}.
 
@@ -295,7 +300,7 @@ def _json_field(name: str, proto_name: str, kind: Any) -> _Field:
 
 def _field(name: str, proto: FieldDescriptor) -> _Field:
     if proto.message_type is not None and proto.message_type.GetOptions().map_entry:
-        return _Field(name, name, None, dict, False)
+        return _Field(name, name, None, decode_map, False)
     if proto.message_type is None:
         return _Field(name, name, None, tuple if proto.is_repeated else None, proto.containing_oneof is not None)
     struct = _STRUCTS[proto.message_type.full_name]

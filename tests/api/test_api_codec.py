@@ -110,3 +110,8 @@ def test_deeply_nested_json_is_rejected() -> None:
 def test_attempt_ids_round_trip() -> None:
     attempt = AttemptId(7, "train", 3, 2)
     assert from_proto(AttemptId, to_proto(attempt)) == attempt
+
+
+def test_a_map_is_decoded_in_the_order_of_its_keys() -> None:
+    message = MESSAGES[WorkflowPage](labels=dict.fromkeys("qwertyuiop", ""))
+    assert list(from_proto(WorkflowPage, message).labels) == sorted("qwertyuiop")

@@ -23,7 +23,7 @@ from ffd.core.quota.tenant_rules import TENANT_RULES
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
-from ffd.protocol.codec import decode_object, to_proto, to_protos, to_protos_within
+from ffd.protocol.codec import decode_map, decode_object, to_proto, to_protos, to_protos_within
 from ffd.protocol.node_shapes import NodeFailureReport
 from ffd.protocol.shapes import Caller, LogChunk
 from ffd.protocol.snapshot import pieces
@@ -98,20 +98,20 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("cordon")
     async def Cordon(self, access: Access, request: pb.CordonRequest) -> NodesMarked:
-        return await access.mark_nodes(Cordon, request.nodes, request.labels, request.key, why=request.why)
+        return await access.mark_nodes(Cordon, request.nodes, decode_map(request.labels), request.key, why=request.why)
 
     @unary("uncordon")
     async def Uncordon(self, access: Access, request: pb.UncordonRequest) -> NodesMarked:
-        return await access.mark_nodes(Uncordon, request.nodes, request.labels, request.key)
+        return await access.mark_nodes(Uncordon, request.nodes, decode_map(request.labels), request.key)
 
     @unary("drain")
     async def Drain(self, access: Access, request: pb.DrainRequest) -> pb.DrainReply:
         grace_ms = request.grace_ms if request.HasField("grace_ms") else None
         if request.preview:
-            page = await access.preview_drain(request.nodes, request.labels, grace_ms)
+            page = await access.preview_drain(request.nodes, decode_map(request.labels), grace_ms)
             return pb.DrainReply(preview=to_proto(page))
         marked = await access.mark_nodes(
-            Drain, request.nodes, request.labels, request.key, why=request.why, grace_ms=grace_ms
+            Drain, request.nodes, decode_map(request.labels), request.key, why=request.why, grace_ms=grace_ms
         )
         return pb.DrainReply(marked=to_proto(marked))
 
@@ -120,7 +120,13 @@ class Cluster(cluster_grpc.ClusterBase):
         grace_ms = request.grace_ms if request.HasField("grace_ms") else None
         at_ms = request.at_ms or 1  # the core rejects a time in the past, but would take 0 to mean now
         return await access.mark_nodes(
-            Drain, request.nodes, request.labels, request.key, why=request.why, grace_ms=grace_ms, at_ms=at_ms
+            Drain,
+            request.nodes,
+            decode_map(request.labels),
+            request.key,
+            why=request.why,
+            grace_ms=grace_ms,
+            at_ms=at_ms,
         )
 
     @unary("queue")

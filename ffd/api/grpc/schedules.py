@@ -8,7 +8,7 @@ from ffd.api.grpc.workflows import decode_submission, submit_reply
 from ffd.api.server_context import ServerContext
 from ffd.proto.ffd.v1 import schedules_grpc, workflows_pb2
 from ffd.proto.ffd.v1 import schedules_pb2 as pb
-from ffd.protocol.codec import decode_object
+from ffd.protocol.codec import decode_map, decode_object
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, Timetable
 
 
@@ -42,7 +42,7 @@ class Schedules(schedules_grpc.SchedulesBase):
 
     @unary("run_schedule")
     async def Run(self, access: Access, request: pb.ScheduleRequest) -> workflows_pb2.SubmitReply:
-        params, params_text = decode_object(request.params_json, "params"), dict(request.params_text)
+        params, params_text = decode_object(request.params_json, "params"), decode_map(request.params_text)
         result = await self.server.schedules.run(
             access, request.name, request.project, request.key, request.at, params=params, params_text=params_text
         )

@@ -13,7 +13,7 @@ from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
 from ffd.proto.ffd.v1 import tasks_grpc
 from ffd.proto.ffd.v1 import tasks_pb2 as pb
-from ffd.protocol.codec import decode_object
+from ffd.protocol.codec import decode_map, decode_object
 from ffd.protocol.shapes import BarrierState, TaskInputs
 from ffd.protocol.work_queue import ValueRequest
 
@@ -91,7 +91,7 @@ class Tasks(tasks_grpc.TasksBase):
             is_durable=request.is_durable,
             done=request.done if request.HasField("done") else None,
             error=request.error,
-            inputs=dict(request.inputs),
+            inputs=decode_map(request.inputs),
             keeps_going=request.keeps_going,
             skips_spare_workers=request.skips_spare_workers,
             has_failed=request.has_failed,

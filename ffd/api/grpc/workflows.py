@@ -21,7 +21,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.proto.ffd.v1 import workflows_grpc
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
-from ffd.protocol.codec import decode_object, to_proto, to_protos, to_protos_within
+from ffd.protocol.codec import decode_map, decode_object, to_proto, to_protos, to_protos_within
 from ffd.protocol.problem import to_detail
 from ffd.protocol.shapes import EventBatch, RunSource, Submission, SubmitResult, WatchPage
 
@@ -97,7 +97,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
             since_at_ms=request.since_at_ms,
             until_at_ms=request.until_at_ms,
             outputs=request.outputs,
-            labels=tuple(request.labels.items()),
+            labels=tuple(decode_map(request.labels).items()),
             holds_gpus=request.holds_gpus,
             contains=request.contains,
         )
@@ -274,16 +274,16 @@ def decode_submission(request: pb.SubmitRequest, source: bytes) -> Submission:
         filename=request.filename or "<stdin>",
         format=request.format or "auto",
         params=decode_object(request.params_json, "params"),
-        params_text=dict(request.params_text),
+        params_text=decode_map(request.params_text),
         project=request.project,
         default_project=request.default_project,
         priority=request.priority if request.HasField("priority") else None,
         key=request.key,
         base_dir=request.base_dir,
         dry_run=request.dry_run,
-        labels=dict(request.labels),
+        labels=decode_map(request.labels),
         no_cache=request.no_cache,
-        documents=dict(request.documents),
+        documents=decode_map(request.documents),
         code=request.code,
         code_commit=request.code_commit,
         doubt=request.doubt,
@@ -292,7 +292,7 @@ def decode_submission(request: pb.SubmitRequest, source: bytes) -> Submission:
         here=request.here,
         keep_checkpoints=request.keep_checkpoints,
         command=request.command,
-        secrets=dict(request.secrets),
+        secrets=decode_map(request.secrets),
     )
 
 
