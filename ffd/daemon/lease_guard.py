@@ -5,6 +5,7 @@ check. The daemon therefore checks the lease's expiry itself, using the local mo
 docs/invariants.md).
 
 `leader_election` creates and renews the `LeaseGuard`, and `launcher` checks it before each launch or stop.
+`LeaseRequests` makes the calls to the store by which a process acquires or renews the lease.
 """
 
 from __future__ import annotations

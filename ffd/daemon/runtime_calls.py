@@ -39,6 +39,7 @@ class RuntimeCalls:
         return await receiver.receive_log(attempt, batch)
 
     def locate_kept(self, workflow: int, volumes: Sequence[Volume], directory: str) -> optional.ClaimPath:
+        """Return the Kubernetes volume claim, if any, and the path on it of a directory with kept checkpoints."""
         if not optional.supports(self._runtime, optional.SupportsClaims):
             return optional.ClaimPath("", directory)
         return self._runtime.locate_kept(workflow, volumes, directory)

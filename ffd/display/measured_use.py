@@ -1,6 +1,4 @@
-"""Format a task's measured GPU, CPU and memory use beside what it requested. A missing value is never shown as a
-number.
-"""
+"""Format a task's measured GPU, CPU and memory use beside its request. A missing value is never shown as a number."""
 
 from __future__ import annotations
 

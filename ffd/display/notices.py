@@ -1,6 +1,4 @@
-"""Format the output of `ffd notify`: which mail or Slack notices a user has asked for, and how the latest one was
-delivered.
-"""
+"""Format the output of `ffd notify`: a user's *wishes* for mail or Slack notices, and the latest delivery."""
 
 from __future__ import annotations
 

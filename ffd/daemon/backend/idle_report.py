@@ -1,4 +1,8 @@
-"""Describe idle GPUs for `ffd gpus --idle` and `ffd why`."""
+"""Describe the GPUs that running tasks hold but do not use, for `ffd gpus --idle` and `ffd why`.
+
+`IdleGpus` tracks them. Its *streak* of a replica has the latest sample, and how long each GPU has been idle.
+Amounts in `millis` are thousandths of a GPU.
+"""
 
 from __future__ import annotations
 

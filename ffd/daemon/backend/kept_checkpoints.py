@@ -55,7 +55,10 @@ def scan_report(attempt: AttemptId, parts: dict[str, str], reported_step: int = 
 
 
 def scan_answer(live: LiveWorkflow, name: str, *, with_order: bool) -> list[dict[str, str]]:
-    """Return "kept" or "released" for each checkpoint ID of the task, and then the IDs in the order of eviction."""
+    """Return "kept" or "released" for each checkpoint ID of the task, and then the IDs in the order of eviction.
+
+    That order has two lists. The `spare` checkpoints are evicted before the `needed` ones.
+    """
     checkpoints = live.tasks[name].row.checkpoints
     states = {each.id: "released" if each.is_released else "kept" for each in checkpoints}
     if not with_order:

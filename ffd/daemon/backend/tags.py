@@ -1,4 +1,7 @@
-"""Send a change of a tag to the core, and write the tag's record in the same commit."""
+"""Send a change of a tag to the core, and write the tag's record in the same commit.
+
+A tag, such as `prod` in `lm@prod`, belongs to one run of a name at a time, its *holder*. The record has that run's ID.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ from ffd.plugins.interfaces.records import Attachment, Changes
 async def set_tag(
     term: LoadedTerm, command: SetTag, attachment: Attachment | None, read_ended: Callable[[int], Awaitable[Any]]
 ) -> Answer:
-    """Add the run that has the tag now to the command, and send it. The caller holds the lock for such changes."""
+    """Add the tag's holder to the command, and send it. The caller holds the lock for changes of tags.
+
+    A holder that has ended is not in memory, so the command also carries its rows, from `read_ended`.
+    """
     name = (await term.names.handle(command.workflow)).rpartition(".")[0]
     key = tag_key(command.project, name, command.tag)
     holder = int(await term.records.get(key) or 0)

@@ -4,6 +4,9 @@ A restore loses the commits after the backup, so the next leader must skip the c
 have used. The high-water file, and the *marks* beside the runs, blobs and logs, show how far the old database got (see
 `write_path.restores`). `restore` calls `begin_restore`, replaces the database, and calls `finish_restore`. For a backup
 in an earlier storage format, it calls `finish_older_restore` instead.
+
+*Consent* is the file `accepted-loss`, which lets a daemon start on a database that has lost commits. The *lineage* is
+the database's record of its ID, of the commit numbers that restores have skipped, and of the loss to be handled.
 """
 
 from __future__ import annotations

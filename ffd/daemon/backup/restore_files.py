@@ -66,7 +66,7 @@ async def plan_runs(runs: DirectorySource, entries: Listing, contents: Contents)
 
 
 def _shape(listing: Listing) -> dict[bytes, object]:
-    """Return what tells whether two trees differ. Some file systems round the times."""
+    """Return the attributes by which two trees are compared. Times are in microseconds, as file systems round them."""
     return {path: (each.kind, each.size, each.target, each.modified_at_ns // 1_000) for path, each in listing.items()}
 
 

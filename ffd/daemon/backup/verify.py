@@ -1,4 +1,8 @@
-"""Check that a backup can be restored."""
+"""Check that a backup can be restored.
+
+A backup's *manifest* leads to its index, which has an `Entry` for each file. A file's content is a list of *pieces*,
+which are stored together in *packs*.
+"""
 
 from __future__ import annotations
 

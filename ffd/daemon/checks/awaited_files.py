@@ -1,6 +1,7 @@
-"""Check the awaited run's directory (`run.after_dir`) at launch. The core chooses it without a look at the disk.
+"""Check the directory of the run that a task's run has waited for (`--after`), when the task is launched.
 
-If one of ffd's own is gone, the task fails: after a cache hit, it may belong to a run that was deleted long ago.
+The core chooses this directory (`run.after_dir`) without a look at the disk. If ffd manages it, it has a
+`directory_owner`. The task then fails if it is gone: after a cache hit, it may belong to a run that was deleted.
 A user's directory gives a warning if another run has worked in it since the awaited run ended:
 
     ffd run --name a -- python train.py                                     writes model.pt in place

@@ -4,8 +4,9 @@
     ffd submit --checkpoint out -- python train.py out
     ffd submit --checkpoint lnk -- python train.py lnk      has the alias `out`, so the core refuses it
 
-A path is resolved when a run claims it, and the result is remembered. After a restart of the daemon, the first claim
-also resolves the paths of the unfinished runs.
+An unfinished run *claims* its checkpoint paths, so that no other run writes to them. A path's links are resolved when a
+run claims it, and the result is remembered. After a restart of the daemon, the first claim also resolves the paths of
+the unfinished runs.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class CheckpointAliases:
 
 
 def _resolve(paths: Iterable[str]) -> dict[str, str]:
-    """Return the real path of each path that answers. The directory need not exist yet."""
+    """Return the real path of each path, except those on a hung mount. The directory need not exist yet."""
     resolved = {}
     for path in paths:
         with suppress(OSError, ValueError):

@@ -25,10 +25,13 @@ CHANGES_COUNT = 20  # of one file for one task; beyond that, the last one is rep
 
 
 class QueueData(msgspec.Struct):
-    """The paths that the workers of one work queue named."""
+    """The data paths that the workers of one work queue named, sorted into likely inputs and outputs.
+
+    Only `versions` is compared later, to tell whether the values that the queue has completed are stale.
+    """
 
     since_at_ms: int  # identifies the queue, since a task's queue can start over
-    versions: NamedVersions = {}  # those that the first done values come from
+    versions: NamedVersions = {}  # by path, the first version that a worker saw
     written: set[str] = set()  # those that changed while a worker ran, and so may be outputs
     inputs: set[str] = set()  # those that were unchanged after the first durable result, and so are likely inputs
     grown: set[str] = set()  # those that seemed to be inputs, but then only grew while a worker ran
@@ -58,7 +61,7 @@ class History(msgspec.Struct, omit_defaults=True):
     """The history of one run. Later versions must be able to read it.
 
     Attributes:
-        accepted_at_ms, round: Those of the run. They differ if it was restored, or retried by another daemon.
+        accepted_at_ms, round: Copies of the run's. A mismatch shows a restore, or a retry by another daemon.
         original: By path, the first version of each file that has changed, or None if that is unknown.
         launches: By task and path, the time and version of each launch that got another version than the one before.
         queues: By task, the data of its work queue.

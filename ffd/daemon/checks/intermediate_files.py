@@ -4,8 +4,8 @@
     train    reads features.tmp, and overwrites status.json     status.json is *taken over*
     clean    deletes features.tmp                               features.tmp is *used up*
 
-A file that was taken over is no longer part of the result of `prep`. A file that was used up, by a deletion or by an
-update in place, may stay so for as long as the tasks that need `prep` reuse their own results.
+A file that was taken over is no longer part of the result of `prep`. A file is used up by a deletion or by an update in
+place. `prep` need not run again to restore it, as long as the tasks that need `prep` are cache hits too.
 
 A change counts as a task's work if it happened while the task ran, and the task was seen to write the file or names it.
 """
@@ -43,7 +43,8 @@ def changes_by_task(
 ) -> dict[str, Change]:
     """Return what a task has done to `outputs`, which are versions by path. This blocks.
 
-    `text` is the task's command with its scripts, and `logged` is as in `ReplicaExited.writes`.
+    `text` is the task's command with its scripts, and `started_ns` is its start. `logged` has the paths that it was
+    seen to write, each with whether the write built on the old content.
     """
     is_named = _name_test(text)
     changes: dict[str, Change] = {}

@@ -4,7 +4,10 @@
     stats: python stats.py data    creates data/stats.json, which later hits of `prep` ignore
 
 A file counts as such an output if it appeared while a task ran whose command or scripts contain its name. A file that
-the recorded version covers never does, because a person may have replaced it meanwhile.
+was already there when the result was cached never does, because a person may have replaced it meanwhile.
+
+`watch` notes the directories of a cached result. When a later task ends, the caller examines the directories in
+`watched_for`, and calls `add` with the new files. `of_task` returns the files that a cache hit ignores.
 """
 
 from __future__ import annotations

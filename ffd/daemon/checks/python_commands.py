@@ -32,6 +32,7 @@ def runs_only_python(launch: Launch, scripts: Mapping[str, str]) -> bool:
 
 
 def _is_plain_script(text: str, scripts: Mapping[str, str]) -> bool:
+    """Return whether each command is *plain*: it runs Python, writes no file, or runs a plain one of `scripts`."""
     if "$(" in text or "`" in text or len(text) > SCRIPT_CHARS:
         return False
     return all(

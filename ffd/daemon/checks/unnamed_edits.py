@@ -1,9 +1,10 @@
-"""Find the edited code and settings that no command leads to, for a retry.
+"""Find, for a retry, the edited code and settings that no task's command names or imports.
 
     prep.py reads conf/config.yaml, as Hydra does     `edited_scripts` does not see that file
 
-Any task that runs the project's code may have used such a file. So the files that were stored when the task's result
-was made are compared with the disk. Those that a task may have written, and the workflow's own files, do not count.
+Any task that runs the project's code may have used such a file. ffd stores a *set* of the project's code and settings
+when a run is submitted or retried. The set from which a task's result was made is compared with the disk, through a
+`TaskView`. Files that a task may have written, and the workflow's own files, do not count. A *key* is a file's path.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ class UnnamedEdits:
             return []
         if view.stored_at_ns not in self._found:
             found = self._found[view.stored_at_ns] = []
+            # A change during the run may be a task's own write, which ffd does not always see.
             view.unobserved = ((row.accepted_at_ms * MS_NS, (row.ended_at_ms + 1) * MS_NS),)
             root = os.path.join(os.path.realpath(visit(row.base_dir)), "")
             with suppress(OSError):
@@ -52,7 +54,7 @@ class UnnamedEdits:
 
 
 def edited_keys(view: TaskView) -> Iterator[str]:
-    """Yield the stored files that are on the disk with other text, which no task wrote. This blocks."""
+    """Yield the stored files that a person has edited, so that a task would get their `OLDER` text. This blocks."""
     runs_dir = os.path.dirname(view.stored.store)
     for key in SourceStore(runs_dir, local_runs_dir=runs_dir).differing(view.stored):  # This reads only the packs.
         if os.path.exists(key) and view.verdict(key) == OLDER:

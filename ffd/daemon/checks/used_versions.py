@@ -33,9 +33,9 @@ VERSIONS_COUNT = 100  # of one directory; code comes first
 class Version(NamedTuple):
     """A line of `ArtifactDirectory.versions`."""
 
-    watched_path: str
-    tag: str
-    digest: str
+    watched_path: str  # the file's path if it may be an output, and otherwise ""
+    tag: str  # a hash that says which file or program this is
+    digest: str  # a hash of its content
 
 
 class _File(NamedTuple):

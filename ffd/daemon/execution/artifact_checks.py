@@ -83,6 +83,7 @@ class ArtifactChecker:
         await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
 
     async def _is_gone(self, artifact: Artifact) -> bool:
+        # The lock file of a Python environment also counts as gone if the runtime no longer has that environment.
         is_lock = artifact.name == "lock" and artifact.task.startswith(PYTHON_RESOLVER)
         runtime = self._runtime
         if (

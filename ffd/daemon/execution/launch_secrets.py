@@ -3,8 +3,8 @@
 The submitter's *keys* are variables, such as API tokens, that came with the submission and are stored encrypted with
 the run. A *personal* secret is one that a user has stored for their own runs.
 
-The submitter's personal secret takes precedence over the project's. A task gets it only once the run's row names it, so
-that its result is never cached for other users, and they can no longer change what the run does.
+The submitter's personal secret takes precedence over the project's. A task gets it only once the run's row names it.
+From then on, the core shares no cached result of the task with other users, nor lets them change what the run does.
 
 If a value cannot be decrypted, the attempt waits instead of failing. The cause is usually a key file that is missing
 after a failover or a restore, and the launcher's retries succeed as soon as the operator provides it.

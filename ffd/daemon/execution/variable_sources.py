@@ -6,8 +6,11 @@
 | Lasting, without tokens or sign-on | All tasks               | Laid over the daemon's if a task has `inherit_env` |
 | Shared                             | `sbatch` tasks          | Laid over the daemon's                             |
 
-`Launch.inheritance` says how many of them a task inherits. A retry or repeat that brings no variables, as from a
-browser, gets the daemon's. It is refused if the run's tasks had other values from its terminal.
+A *temporary* daemon is one that a command has started for itself, and a *lasting* one runs until it is stopped. A
+*shared* one is a lasting daemon with tokens or sign-on.
+
+`Launch.inheritance` says whether a task inherits all of the variables or only some. A retry or repeat that brings no
+variables, as from a browser, gets the daemon's. It is refused if the run's tasks had other values from its terminal.
 """
 
 from __future__ import annotations

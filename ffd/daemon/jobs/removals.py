@@ -1,6 +1,7 @@
 """Write the records that must exist before `retention` or `archiver` removes workflows from the store.
 
-Deleting workflows is how a full disk is freed. `unless_full` therefore gives up on a write that does not fit.
+A *sweep* is one pass of `retention`. Deleting workflows is how a full disk is freed, so `unless_full` gives up on a
+write that does not fit.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Write the subject and the body of a mail or Slack notice as plain text, from a user's unsent news.
 
-A message names up to ten runs, problems first, and describes the first three.
+One `News` says what happened to a run or schedule, which its `subject` names. Without a subject, it stands for `count`
+unnamed runs. A message names up to ten runs, problems first, and describes the first three.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ class Slack:
         if not isinstance(user, _User):
             raise Unavailable("Slack's answer to users.lookupByEmail has no user")
         text = _text_of(notice)
-        try:
+        try:  # `RetryLater` means that nothing was posted. After any other `Unavailable`, the message may have been.
             await self._call("chat.postMessage", channel=user.id, text=text, **PLAIN_TEXT)
         except RetryLater:
             raise

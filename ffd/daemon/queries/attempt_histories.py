@@ -77,7 +77,7 @@ class AttemptHistories:
         return cursor.histories
 
     async def complete(self, workflow: int, task: str, logs: ItemLogs) -> ItemLogs:
-        """Add the attempts that the item's row could not tell."""
+        """Return `logs` with all the item's attempts, for when its row does not describe them."""
         histories = await self.read(workflow, task, range(logs.item, logs.item + 1))
         attempts = [
             LoggedAttempt(AttemptId(workflow, task, logs.item, page.attempt), page.replicas, page.ended_at_ms > 0)

@@ -4,6 +4,8 @@
 * `lasting_obstacle`: why can a run never continue? A schedule asks this about its earlier run.
 * `started_in_place` and `is_interrupted`: which one-line jobs would overwrite their own files if they started again
   after a reboot?
+
+A run with a `verdict` has its outcome decided, and is only ending. An item's `number` is 0 until its first attempt.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ def _will_start(state: State, live: LiveWorkflow, task: LiveTask) -> bool:
     For example, the item may wait for a retry delay, for the end of a node's quarantine, or for Slurm.
     """
     checked: Task | None = None
-    without_slot = set(task.backlog or ())
+    without_slot = set(task.backlog or ())  # items that wait because too many of the task's others are active
     for number, item in enumerate(task.items):
         if item.state == "backoff":
             return True
@@ -71,7 +73,7 @@ def lasting_obstacle(state: State, workflow: int) -> str:
 
     Either a run that it awaits has failed, or its next tasks can never fit. The same holds through a chain of `after`.
     """
-    chain = [workflow]
+    chain = [workflow]  # grows during the loop
     for each in chain:
         live = state.workflows.get(each)
         if live is None or live.row.state == "suspended" or live.row.verdict:

@@ -22,7 +22,10 @@ from ffd.views.listed_metrics import MAX_LISTED_METRICS, MeasuredTask
 def unranked_metrics(
     tasks: list[MeasuredTask], labels: dict[str, str], ended: Reports, running: Reports
 ) -> dict[str, Any]:
-    """Return the entries `TASK.METRIC.KIND`. A running attempt's reports replace those of the ended ones."""
+    """Return the entries `TASK.METRIC.KIND`. A running attempt's reports replace those of the ended ones.
+
+    A *trial* is an item of a task. The *objective*, which `labels` may name, is the output that a sweep optimizes.
+    """
     objective = find_objective(labels)
     entries = {}
     for task in tasks:

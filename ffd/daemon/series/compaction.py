@@ -1,5 +1,4 @@
-"""Downsample a metrics file that has grown too large, so that it still fits together with the files of other head
-nodes.
+"""Downsample a metrics file that has grown too large, in a way that lets it be merged with other head nodes' files.
 
 A file holds the numbered batches of points that one attempt sent. Here, a *run* is a sequence of batches without a gap.
 

@@ -2,7 +2,7 @@
 
 A mark is a copy of the database's counters, such as its commit number. A mark that is ahead of the database shows that
 commits were lost. A *place* stores a mark. This module has the places in the blob store and in ClickHouse's cold logs,
-and a runtime may have one too.
+and a runtime may have one too. An *exclusive* place serves one database at a time, so any mark in it counts.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class BlobMark:
 
 
 class ColdLogMark:
-    """A segment that ends at the commit number, so that the table's merges keep only the newest."""
+    """A mark stored as a log segment that ends at the commit number, so that ClickHouse keeps only the newest."""
 
     name = "the cold log store"
     interval_ms = REMOTE_INTERVAL_MS

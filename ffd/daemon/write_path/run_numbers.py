@@ -3,6 +3,9 @@
 `core.handlers.run_numbers` explains why no run number is used twice. A name that was moved out of memory is *unloaded*,
 and is the record `number/NAME:PROJECT`. The record stays when the name is used again, and the number in memory then
 takes precedence.
+
+An unload may happen between a lookup and its command. So the command carries the `unload_count` that the lookup saw.
+If that has changed, the core refuses it with `OUTDATED_FIELD`, and the lookup is repeated.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def is_unchanged(file: SubmittedFile) -> bool:
 def find_edits(files: Iterable[SubmittedFile], until_ms: int) -> dict[SubmittedFile, FileVersion]:
     """Return the current version of each file whose content is no longer the recorded one.
 
-    Ignore a file that is gone, or whose last change came after `until_ms` or its own `until_ms`.
+    Ignore a file that is gone, or whose last change came after `until_ms`. A file's own `until_ms` takes precedence.
     """
     edits = {}
     for file in files:

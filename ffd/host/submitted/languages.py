@@ -1,4 +1,7 @@
-"""Tell the files that the hook can give to Python from the scripts that another program runs."""
+"""Tell Python files from the scripts that another program runs.
+
+The *hook* (see this package) gives a task the submitted text of an edited file, which works only where Python reads it.
+"""
 
 from __future__ import annotations
 

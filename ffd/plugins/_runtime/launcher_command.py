@@ -27,7 +27,10 @@ def under_launcher(
     session_file: str = "",
     is_alone: bool = False,
 ) -> tuple[str, ...]:
-    """Return the command for every replica. `sdk` is the directory or archive that contains the standalone SDK."""
+    """Return the command for every replica. `sdk` is the directory or archive that contains the standalone SDK.
+
+    The keyword arguments are the fields of the launcher's `Options`.
+    """
     cpus_count = math.ceil((launch.resources.cpu_millis - launch.resources.sidecar_cpu_millis) / 1000)
     options = Options(launch.launcher, cpus_count, forwards_stop, session_file, is_alone)
     return (python, "-I", "-S", "-c", START, sdk, json.dumps(options._asdict()), *command)

@@ -1,4 +1,4 @@
-"""The optional interface of a blob store whose server can transfer data with others than the daemon."""
+"""The optional interface of a blob store that clients and tasks can reach directly, through presigned URLs."""
 
 from __future__ import annotations
 

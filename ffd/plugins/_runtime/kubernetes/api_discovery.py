@@ -37,5 +37,5 @@ async def delete_object(api: Api, path: str) -> None:
     try:
         await api.call("DELETE", path, Any)
     except Refused as error:
-        if error.action != "done":
+        if error.action != "done":  # "done" means that the object is already gone
             raise permission_error(error) from None

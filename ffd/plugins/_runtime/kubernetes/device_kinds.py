@@ -1,4 +1,8 @@
-"""The kinds of devices that ffd can use: the shipped ones, and those in `[kubernetes.device_kinds.NAME]`."""
+"""The kinds of devices that ffd can use: the shipped ones, and those in `[kubernetes.device_kinds.NAME]`.
+
+Kubernetes offers a device either through a device plugin, as a countable resource such as `nvidia.com/gpu`, or through
+a driver for Dynamic Resource Allocation (DRA), from which a pod *claims* it.
+"""
 
 from __future__ import annotations
 

@@ -20,6 +20,8 @@ MERGE_PATCH = "application/merge-patch+json"
 
 
 class MarkMap:
+    """The Kubernetes runtime's `RuntimeMarks`. `owner` is `kubernetes.name`."""
+
     name = "the Kubernetes cluster"
     interval_ms = REMOTE_INTERVAL_MS
     is_exclusive = False

@@ -25,8 +25,8 @@ class OptionalFiles(msgspec.Struct, frozen=True):
     """Which of the files that only some tasks need a replica may have."""
 
     has_program: bool = True  # a script, or a function's arguments
-    has_reads: bool = True
-    has_journal: bool = True
+    has_reads: bool = True  # the read recorder's log
+    has_journal: bool = True  # the log of the hook that gives Python the submitted text of edited files
 
     @classmethod
     def of(cls, launch: Launch) -> OptionalFiles:

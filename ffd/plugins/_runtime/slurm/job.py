@@ -26,12 +26,13 @@ class Job:
     """One allocation. The times are on the monotonic clock.
 
     Attributes:
+        token: The random ID that ffd has given the job.
         ends_at_s: The time limit, or 0 until the job is known to be running.
         ends_at_ms: The Unix time by which its tasks must have ended.
         is_over: Whether Slurm no longer has the job.
         is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
-        dropped: The hosts that were released.
-        waiting: The group for which this daemon has submitted the job, if any.
+        dropped: The hosts that were given back to Slurm.
+        waiting: The group of waiting gangs for which this daemon has submitted the job, if any.
         is_optimistic: Whether a smaller job replaces it if it has to wait.
         pending_at_s: The last time at which it had certainly not started.
         process: Its worker on the login node, if this daemon has started one.
@@ -100,7 +101,7 @@ class Job:
         return self.is_active and len(self.workers) < self.request.size.nodes_count and not is_late
 
     def is_coming(self, now_s: float) -> bool:
-        """Return whether the demand does not reflect the job's nodes yet."""
+        """Return whether the job has nodes that the scheduler has had no chance to use, so its gangs still wait."""
         alive = [each for each in self.workers.values() if each.is_alive and not each.is_revoked]
         is_new = any(not each.ready_at_s or now_s - each.ready_at_s < SETTLE_S for each in alive)
         return self.is_starting(now_s) or (self.is_active and is_new)

@@ -43,7 +43,10 @@ async def for_new_job(job: Job, pool: Pool, excluded: str, resting: set[str]) ->
 async def update_queued(
     jobs: Iterable[Job], pools: Mapping[str, Pool], prefix: str, resting: set[str], closed: set[str]
 ) -> None:
-    """Update the pending jobs if the rests have changed. A host that was `closed` during its rest stays excluded."""
+    """Update the pending jobs if the rests have changed.
+
+    `closed` hosts accept no tasks for another reason, such as a cordon. They stay excluded when their rest ends.
+    """
     outdated: dict[Job, set[str]] = {}
     for job in jobs:
         wanted = resting | (job.rested_hosts & closed)

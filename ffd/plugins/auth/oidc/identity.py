@@ -54,6 +54,7 @@ def recalled(seen: Principal, issuer: Issuer, bindings: Sequence[Binding], now_s
     # A condition that was added to the issuer later cannot be checked, and must not stop every schedule.
     if first_unmet({path: allowed for path, allowed in issuer.claims.items() if path in claims}, claims):
         return None
+    # The groups and claims of a token that expired too long ago no longer count.
     if 0 < issuer.groups_max_age_ms < now_s * 1000 - seen.expires_at_ms:
         return principal_for(issuer, bindings, seen.name.removeprefix(prefix), (), {})
     groups = [group.removeprefix(prefix) for group in seen.groups if group.startswith(prefix)]

@@ -1,5 +1,8 @@
 """Build and create the ResourceClaimTemplates from which Kubernetes makes each pod's claims for GPUs and NICs.
 
+A *claim* here is a ResourceClaim of Dynamic Resource Allocation (DRA). A *group* is a node's devices of one kind and
+model, and a *PCIe root* is the part of the node that a device is attached to (see `devices.alignment`).
+
 Kubernetes creates a claim for each pod and deletes it when the pod ends, so ffd has nothing to clean up. A template is
 named after a hash of its content, and all pods in a namespace with the same request share it.
 
@@ -104,6 +107,7 @@ async def ensure_template(api: Api, namespace: str, template: Json) -> None:
     try:
         await api.call("POST", path, KubeStruct, template)
     except Refused as error:
+        # "done" means that the template exists. While watches fail, the API server may be restarting.
         if api.health.failing_watches and error.action != "done":
             raise as_retryable(error) from None
         # A full object quota rejects even a template that another launch has just created.

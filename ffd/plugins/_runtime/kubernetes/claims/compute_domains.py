@@ -71,7 +71,7 @@ class ComputeDomains:
             raise Unstartable(f"Kubernetes rejected the gang's ComputeDomain: {error.message}")
 
     async def _post(self, launch: Launch, namespace: str, nodes_count: int, owner: Pod | None) -> Refused | None:
-        """Create a domain, or only try to if it has no owner yet. Return the rejection, if any."""
+        """Create a domain, or make a dry run if no pod can be its `owner` yet. Return the rejection, if any."""
         metadata: dict[str, Any] = {
             "name": gang_name(self._settings, launch.attempt),
             "labels": {OWNER: self._settings.name},
@@ -85,6 +85,7 @@ class ComputeDomains:
         try:
             await self._api.call("POST", path if owner else f"{path}?dryRun=All", KubeStruct, domain)
         except Refused as error:
+            # "done" means that the domain exists. While watches fail, the API server may be restarting.
             if error.action != "done" and self._api.health.failing_watches:
                 raise as_retryable(error) from None
             return None if error.action == "done" else error

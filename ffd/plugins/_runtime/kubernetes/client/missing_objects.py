@@ -2,6 +2,8 @@
 
 A dry run without the object's data finds that out. Unlike a real request for an existing object, it is small, and
 Kubernetes does not charge it to a ResourceQuota.
+
+A refusal whose `action` is "done" means that the object already exists (see `error_policy`).
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 async def watch_optional(reflector: Reflector[Any], warning: str) -> None:
-    """Run a reflector until cancelled. If Kubernetes denies it, log `warning` once and keep trying."""
+    """Run a list-and-watch loop until cancelled. If Kubernetes denies it, log `warning` once and keep trying."""
     has_warned, reflector.is_optional = False, True
     while True:
         try:

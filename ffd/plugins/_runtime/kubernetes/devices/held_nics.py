@@ -16,7 +16,7 @@ from ffd.plugins._runtime.kubernetes.devices.objects import Attribute, Device, D
 
 
 class HeldNics:
-    """The NICs of each node: those that its slices list, and those that tasks held when the slices last changed."""
+    """The NICs of each node: those that its ResourceSlices list, and those that tasks held when these last changed."""
 
     def __init__(self, kinds: Collection[DeviceKind]) -> None:
         self._kinds = [kind for kind in kinds if kind.provides == "rdma"]
@@ -27,7 +27,7 @@ class HeldNics:
         return self._by_node.get(node, {}).values()
 
     def count(self, claim: ResourceClaim, *, is_added: bool) -> None:
-        """Add or remove one of ffd's own claims."""
+        """Count the NICs of one of ffd's own ResourceClaims as held, or as no longer held."""
         for result in claim.status.allocation.devices.results or ():
             if result.request.startswith("rdma-"):
                 pool = result.driver, result.pool

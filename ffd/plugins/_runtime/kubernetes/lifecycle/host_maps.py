@@ -101,6 +101,6 @@ def is_map_owner(pod: Pod) -> bool:
 
 
 def has_lost_map(pods: Collection[Pod]) -> bool:
-    """Return whether a pod refers to a ConfigMap whose owner is gone, as after an interrupted withdrawal."""
+    """Return whether a pod refers to a ConfigMap whose owner is gone, as when only some of the pods were deleted."""
     needed = {map_of(pod) for pod in pods} - {""}
     return not needed <= {map_of(pod) for pod in pods if is_map_owner(pod)}

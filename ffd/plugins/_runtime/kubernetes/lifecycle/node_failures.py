@@ -26,7 +26,7 @@ class NodeFailures:
                 self._lose(replica, reason)
 
     def on_silent(self, node: str, reason: str) -> None:
-        """Stop waiting for the deleted pods of an unreachable node. Only its other pods can outlast an outage."""
+        """End the replicas of an unreachable node whose pods are being deleted. The others may survive the outage."""
         for replica in self._replicas():
             if replica.pod.spec.node_name == node and replica.pod.metadata.deletion_timestamp:
                 self._lose(replica, reason)

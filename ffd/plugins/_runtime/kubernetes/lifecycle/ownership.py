@@ -34,6 +34,7 @@ class Ownership:
 
     def owns(self, pod: Pod) -> bool:
         store = self.store
+        # A new database that starts with --accept-loss adopts all existing pods, so that the core stops them.
         if store is None or (store.is_new and store.accepts_loss and self._is_starting):
             return True
         return pod.metadata.labels.get(STORE) == store.id

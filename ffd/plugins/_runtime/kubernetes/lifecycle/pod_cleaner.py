@@ -2,10 +2,11 @@
 
 1. Delete the pods. Their finalizers keep them visible, so the next leader can finish an interrupted cleanup.
 2. Delete the gang backend's objects, unless other pods of the gang are still in use.
-3. Remove the finalizers. On a pod that is not deleted, this change would look like a new replica.
+3. Remove the finalizers. This comes last, because a pod that is not deleted would then look like a new replica.
 
 A retry continues where the cleanup failed. If 5 of a gang's 512 deletions fail, only those 5 are sent again.
-`cleanup_delay` decides which pods wait until others have started.
+`cleanup_delay` decides which pods wait until others have started. A *held* pod may still be running, so it is not
+removed (see `held_pods`). A replica is *forgotten* once its removal has begun.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ next daemon knows the answer too, ffd annotates a pod before it deletes it:
 
     ffd/stopped: ""                                        the core asked for the stop
     ffd/stopped: "image-pull the image cannot be pulled"   the runtime failed the launch, with this category and reason
+
+In memory, such a launch failure is the replica's `verdict`, which is reported in place of its pod's own status.
 """
 
 from __future__ import annotations

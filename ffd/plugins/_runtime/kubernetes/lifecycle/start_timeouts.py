@@ -1,4 +1,9 @@
-"""Fail the launch of a pod that does not start, because Kubernetes would leave it pending forever."""
+"""Fail the launch of a pod that does not start, because Kubernetes would leave it pending forever.
+
+A pending pod has up to two timers. `pending` limits its whole wait. `patience` starts when its status shows an error,
+such as a failed image pull. `outcome.kind` is then the error's category, and `outcome.is_final` says that it is
+permanent.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ A program that saves to `ckpt/` thus keeps its checkpoints after its pod is dele
 
 If the task has the task wrapper, that creates the link (`ffd._portable.checkpoint_dir`). Otherwise a shell does. A
 `command` that needs no shell for anything else gets no link, because its image may have no shell.
+
+`launch.staging` is set if the task has the wrapper. A *private* directory is a working directory that the wrapper fills
+for one replica, for example with a code snapshot.
 """
 
 from __future__ import annotations

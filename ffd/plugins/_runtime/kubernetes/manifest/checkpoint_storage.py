@@ -46,6 +46,7 @@ def directory_of(settings: KubernetesSettings, launch: Launch) -> str:
 
 
 def is_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
+    # Without `checkpoint`, a pod may already mount the claim for $FFD_RUN_DIR or for kept checkpoints.
     may_mount = (
         launch.keeps_checkpoint or settings.checkpoint_claim == settings.run_claim or mounts_kept(settings, launch)
     )

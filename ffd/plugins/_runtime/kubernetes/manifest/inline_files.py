@@ -58,7 +58,11 @@ def write_commands(launch: Launch, shared_dirs: Sequence[str]) -> list[str]:
 
 
 def _history_arguments(launch: Launch, name: str) -> tuple[str, ...]:
-    """Return the last three arguments of `share`."""
+    """Return the last three arguments of the shell function `share`, which identify the item and its attempts.
+
+    The first `forgotten_count` attempts came before a retry that discarded the checkpoints. `kept` is that count if the
+    file may be a checkpoint that a later attempt has saved, and otherwise "".
+    """
     attempt, count = launch.attempt, launch.forgotten_count
     paths = (posixpath.normpath(posixpath.join(launch.workdir, each)) for each in (name, launch.checkpoint_path, ""))
     path, directory, workdir = paths

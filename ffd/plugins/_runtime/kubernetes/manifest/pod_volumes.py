@@ -1,4 +1,7 @@
-"""Build a pod's volumes, and the mounts of the task's container. `pod_layout` lists the directories."""
+"""Build a pod's volumes, and the mounts of the task's container. `pod_layout` lists the directories.
+
+A *claim* here is a PersistentVolumeClaim. *Kept* checkpoints are those that `checkpoint.each` keeps for other tasks.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,7 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
     if checkpoint_storage.is_on_claim(settings, launch):
         name = "checkpoints" if launch.keeps_checkpoint else "run"  # A template's containers may mount it by name.
         yield name, mount_path, _claim(settings.checkpoint_claim), {"subPath": directory}
-        if original := launch.shell_setting("checkpoint_dir"):
+        if original := launch.shell_setting("checkpoint_dir"):  # of the task that `ffd shell` reproduces
             options = {"subPath": original, "readOnly": True}
             yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
     elif checkpoint_storage.is_managed(settings, launch):

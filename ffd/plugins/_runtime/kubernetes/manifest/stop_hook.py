@@ -2,9 +2,9 @@
 
     relay ── bash job.sh ── python train.py
 
-The kubelet sends SIGTERM only to the container's main process, which is the relay (`ffd._runner.sidecar.relay`). A
-shell would not pass it on, so for a script the hook signals the task's process groups itself. The relay then waits for
-them (`ffd._portable.process_tree`).
+The kubelet sends SIGTERM only to the container's main process. That is the *relay*, which passes the task's output to
+the sidecar (`ffd._runner.sidecar.relay`). A shell would not pass the signal on, so for a script the hook signals the
+task's process groups itself. The relay then waits for them (`ffd._portable.process_tree`).
 
 Every variant of the hook creates the *stop file*, which shows the pod's processes that a stop was requested.
 

@@ -34,6 +34,7 @@ from ffd.plugins.replica_access import Command
 SENDER = Command(
     ("/bin/sh", "-c", f'[ ! -x {sidecar.PYTHON} ] || exec {sidecar.PYTHON} "$@"; exec python3 "$@"', "sh", *ARGUMENTS)
 )
+# The paths that the sender never reads, even below a directory that it may read.
 HIDDEN = (
     "/proc", "/sys", "/dev", "/run/secrets", "/var/run/secrets", IDENTITY, sidecar.SPOOL, f"{HOME}/.staging",
     f"{HOME}/.with.json", f"{HOME}/.output",
@@ -92,7 +93,7 @@ def _program_for_checkpoint(settings: KubernetesSettings, request: FileRequest) 
         if not settings.checkpoint_claim:
             claim = ", and ask the operator to set kubernetes.checkpoint_claim"
         raise Refusal(gone, code="not_found", hint=keep + claim)
-    if launch.forgotten_count >= launch.attempt.attempt:
+    if launch.forgotten_count >= launch.attempt.attempt:  # the attempts whose checkpoints a retry has discarded
         hint = f"its files are in the directory {launch.attempt.workflow} of the claim {settings.checkpoint_claim}"
         raise Refusal("a retry has discarded this attempt's checkpoint directory", code="not_found", hint=hint)
     link = posixpath.normpath(launch.checkpoint_path)

@@ -73,7 +73,7 @@ class LocalSender:
 
 
 def directories_of(root: str, request: FileRequest) -> tuple[str, list[str]]:
-    """Return the directory that the path is relative to, and those that may be read. `prepare` creates them."""
+    """Return the directory that the requested path is relative to, and the *roots* below which files may be read."""
     launch = request.launch
     scratch = f"{replica_path(root, launch.attempt, request.rank)}.work"
     has_scratch = os.path.isdir(scratch) or not launch.base_dir
@@ -108,6 +108,7 @@ def _safe_roots(roots: list[str], workflow_dir: str, hidden: Sequence[str]) -> l
 
 def _managed_checkpoint(root: str, request: FileRequest) -> str:
     """Return the attempt's checkpoint directory, which is an older one if a retry has discarded the checkpoints."""
+    # A retry that discards the checkpoints starts a new directory, whose suffix is the number of attempts until then.
     attempt, generation = request.launch.attempt, request.launch.forgotten_count
     first = f"{root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint"
     if generation < attempt.attempt:

@@ -25,9 +25,11 @@ REPLICA_REPORTS = (ReplicaStarted, ReplicaExited, LaunchFailed)
 
 
 class _Held(NamedTuple):
+    """The reports of one attempt that wait for the `check` of its GPUs."""
+
     reports: list[AnyReport]
     check: asyncio.Task[None]
-    blames_cuda: bool
+    blames_cuda: bool  # whether a CUDA that has stopped working may count as the failure's cause
 
 
 class GpuFailures:

@@ -1,7 +1,8 @@
 """The attempts of `sbatch` tasks, as the Slurm runtime sees them.
 
-The core places them on the node `sbatch`, which has a slot for each job that ffd may have in Slurm's queue. The node
-appears with a database's first such task. It then stays, because the core would take its attempts for lost.
+Each attempt is one Slurm job, which a `ScriptJob` submits and follows. The core places the attempts on the virtual node
+`sbatch`, which has a slot for each job that ffd may have in Slurm's queue. The node appears with a database's first
+such task. It then stays, because the core would take the attempts on a missing node for lost.
 """
 
 from __future__ import annotations

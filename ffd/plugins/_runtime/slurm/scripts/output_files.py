@@ -34,6 +34,7 @@ def paths_of(row: Row) -> list[str]:
     Slurm reports only patterns such as `%x-%j.out`, so this function expands them.
     """
     description = row.description
+    # A label is `17`, `17_3` in an array, or `17+1` in a heterogeneous job, whose script runs only in part 0.
     is_without_script = row.label.partition("+")[2] not in ("", "0")
     if description is None or not row.has_started or is_without_script:
         return []

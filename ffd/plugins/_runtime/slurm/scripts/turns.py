@@ -1,4 +1,4 @@
-"""Let one attempt at a time run sbatch, in the order of their launches, and only while there is room for a job."""
+"""Let the attempts of `sbatch` tasks take turns to submit, in launch order, and only while there is room for a job."""
 
 from __future__ import annotations
 
