@@ -106,7 +106,7 @@ def test_kafka_exports_to_a_compressed_topic_and_notices_a_loss(backends, compre
         await backend.reset(compression=compression)
         await suite._send(backend, own[:1])
         async with suite._connected(backend, stored=stored) as sink:
-            assert await sink.last_key() in ("", own[0].key)
+            assert await sink.last_key() == own[0].key
 
     anyio.run(run)
 

@@ -9,8 +9,8 @@ example, event 3 is lost:
 
 The last record that partition 1 still holds is event 2, so the daemon sends events 3 and 4 again.
 
-Reading a record needs the `Read` permission and, for lz4, snappy or zstd, the package cramjam. Without them, only a
-partition that has become too short is noticed, and all stored events are sent again.
+Reading a record needs the `Read` permission. Without it, only a partition that has become too short is noticed, and all
+stored events are sent again.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 from aiokafka import TopicPartition
-from aiokafka.errors import TopicAuthorizationFailedError, UnsupportedCodecError
+from aiokafka.errors import TopicAuthorizationFailedError
 
 from ffd.plugins.support.event_keys import parse_key
 
@@ -101,7 +101,7 @@ class LossDetector:
     async def _read(self, partition: TopicPartition, start: int, count: int) -> list[Receipt]:
         """Return the offset and key of each record from offset `start` up to, but not including, `start + count`.
 
-        Return [] if the sink may not read the topic, or lacks the library to decompress its records.
+        Return [] if the sink may not read the topic.
         """
         consumer, records = self._consumer, []
         consumer.assign([partition])
@@ -109,7 +109,7 @@ class LossDetector:
             consumer.seek(partition, start)
             while await consumer.position(partition) < start + count:
                 records += (await consumer.getmany(timeout_ms=POLL_MS, max_records=count)).get(partition, [])
-        except TopicAuthorizationFailedError, UnsupportedCodecError:
+        except TopicAuthorizationFailedError:
             return []
         finally:
             consumer.pause(partition)
