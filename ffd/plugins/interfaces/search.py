@@ -1,4 +1,7 @@
-"""The rules by which the daemon and the stores search workflows and audit entries. The hashes are stored."""
+"""The rules by which the daemon and the stores search workflows and audit entries.
+
+The stores' indexes contain the hashes that this module computes, so these must never change.
+"""
 
 from __future__ import annotations
 

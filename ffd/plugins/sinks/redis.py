@@ -19,8 +19,8 @@ from ffd._portable import tcp
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import Message, SinkContext, SinkSettings, SinkTraits
 
-# KEYS: the names of the stream and of the position. The position does not count if the stream has been deleted. `pcall`
-# lets a user without the permission for EXISTS continue.
+# Lua that sets `held` to the stored position, or to "" if the stream has been deleted. KEYS: the names of the stream
+# and of the position. `pcall` lets a user without the permission for EXISTS continue.
 _HELD = "local held = redis.pcall('EXISTS', KEYS[1]) ~= 0 and redis.call('GET', KEYS[2]) or ''\n"
 # ARGV: the expected position, and then a line of `KEY JSON` per message. The client
 # library takes much longer to encode thousands of arguments than the script takes to split one.

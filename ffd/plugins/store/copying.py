@@ -1,6 +1,7 @@
 """The tables and columns that `ffd store copy` transfers.
 
-The SQL stores share these definitions so that they export the same rows in the same order.
+The SQL stores share these definitions so that they export the same rows in the same order. `story` is the event log,
+`meta` has the records, and `leaving` lists the workflows whose rows retention is still deleting.
 """
 
 from __future__ import annotations

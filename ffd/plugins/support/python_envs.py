@@ -1,4 +1,7 @@
-"""The `[python]` settings, and how each runtime provides Python environments (see `ffd._runner.python_env.setup`)."""
+"""The `[python]` settings, and how each runtime provides Python environments (see `ffd._runner.python_env.setup`).
+
+A `PythonHost` tells the task wrapper where environments are kept and how to run uv.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read what a run's labels say about ranking its trials, as in `ffd-maximize: train.accuracy`."""
+"""Read what a run's labels say about ranking its *trials*, the items of a sweep: `ffd-maximize: train.accuracy`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def find_objective(labels: Mapping[str, str]) -> Objective | None:
 def source_metric(output: str, metrics: Mapping[str, object]) -> str:
     """Return the metric from which a successful task would take `output`, or "" if none or several fit.
 
-    For example, `Loss/val` feeds `loss_val` and `loss_val_min`. So does `fit/Loss/val`, if no name fits better.
+    For example, the outputs `loss_val` and `loss_val_min` come from the metric `Loss/val`, or else from `fit/Loss/val`.
     """
     for wanted in (output, output[:-4]) if output[-4:] in EXTREMES else (output,):
         if wanted in metrics:
@@ -52,5 +52,5 @@ def _is_in_directory(metric: str, output: str) -> bool:
 
 
 def incomplete_mark(output: str) -> str:
-    """Return the mark of a last report that stands in for `output`. For `loss_min`, it need not be the minimum."""
+    """Return the note for a last reported value shown in place of `output`. For `loss_min`, it may be no minimum."""
     return "(last value)" if output[-4:] in EXTREMES else "(so far)"

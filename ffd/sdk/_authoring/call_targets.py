@@ -1,4 +1,7 @@
-"""Find the name under which a task can import a function of a Python workflow from the code snapshot."""
+"""Find the name under which a task can import a function of a Python workflow from the code snapshot.
+
+`warn_of_unsent_modules` warns of the user's modules that the snapshot lacks.
+"""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ def warn_of_crossing(name: str, lists: Mapping[str, Any]) -> None:
     has the arguments of `map()`, and `name` is the argument with the results, here `model`. The results may also have
     passed through several fan-outs.
     """
+    # Follow the results back through the fan-outs that made them, and collect the lists that those ran over.
     unvisited = dict(current_draft().tasks)
     source = plain(Value(cel(lists[name])), "map()")
     earlier_lists = []

@@ -1,4 +1,8 @@
-"""Check the arguments of `ffd.Pickled` parameters at submission, so that mistakes show before any task runs."""
+"""Check the arguments of `ffd.Pickled` parameters at submission, so that mistakes show before any task runs.
+
+A *placeholder* stands for a value that exists only in the run, such as a task's result. Its `kind` is its type, or None
+if that is unknown.
+"""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 
 def positions(hint: Any) -> dict[str, Any]:
     """Return the name and type of each element of a named or fixed-length tuple, or {} for any other annotation."""
-    if isinstance(hint, type) and hasattr(hint, "_make"):
+    if isinstance(hint, type) and hasattr(hint, "_make"):  # a NamedTuple
         hints = hints_of(hint)
         return {name: hints.get(name, Any) for name in getattr(hint, "_fields", ())}
     elements = typing.get_args(hint)
@@ -45,7 +45,7 @@ def stored_element(hint: Any) -> Any:
 
 def parts_of(returned: Any) -> dict[str, Any]:
     """Return the type of each output of an adapted function that has the return annotation `returned`."""
-    if hasattr(returned, "__total__"):
+    if hasattr(returned, "__total__"):  # a TypedDict
         return hints_of(returned)
     return positions(returned) or {"result": returned}
 

@@ -25,7 +25,7 @@ class _NotUpgraded(Exception):
 
 
 class UpgradingPool(ConnectionPool):
-    """A pool that upgrades large PUT requests, until an ordinary one has succeeded where that failed."""
+    """A pool that upgrades large PUT requests. It stops trying once an upgrade fails and the ordinary request works."""
 
     _may_upgrade = True
 

@@ -1,4 +1,4 @@
-"""Postpone a task's progress timeouts while its program is blocked in a request to the daemon."""
+"""Print a line regularly while a task's program waits for the daemon, so that its progress timeouts do not expire."""
 
 from __future__ import annotations
 

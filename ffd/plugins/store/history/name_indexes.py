@@ -1,7 +1,8 @@
 """The indexes that find a user's newest run, or a name's newest success, among stored and archived workflows.
 
-Each index has one key that joins several columns. A query planner would also choose an index of separate columns for a
-query with only some of them, and then sort all the matches. A database gets missing indexes when it is opened.
+Each index has one key that joins several columns, such as `project:name:by`, so only a query with all of them uses it.
+An index of separate columns would also be chosen for a query with only some of them, which would then have to sort all
+its matches. A database gets missing indexes when it is opened.
 """
 
 from __future__ import annotations

@@ -43,6 +43,7 @@ async def fill(db: Connection, given: AsyncIterator[Page], epoch: int) -> None:
         for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}"):
             await db.execute(schema.DROP_WEEK.format(table=table, week=week))
     await db.execute(f"TRUNCATE {', '.join(f'ffd.{name}' for name in TABLES)}")
+    # The `HISTORY` tables have a partition for each week. A row never goes to an earlier week than the row before it.
     last_week = dict.fromkeys(schema.HISTORY, -1)
     async for page in given:
         if page.table == "format":

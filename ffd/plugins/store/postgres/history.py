@@ -43,7 +43,7 @@ TABLES_EXIST = "SELECT to_regclass('ffd.migrations') IS NOT NULL"
 SKIP_MIGRATION = f"INSERT INTO ffd.migrations VALUES {FINISHED_ROWS}"
 RAISE_FORMAT = "UPDATE ffd.format SET number = $1 WHERE number < $1"
 OWNS_LEASE = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'ffd.lease'::regclass"
-# Since storage format 7, the terms in the column `owner` include the holder's format.
+# The column `owner` describes the lease's holder as JSON, which since storage format 7 includes the holder's format.
 EXCLUDE_OLDER_DAEMONS = """ALTER TABLE ffd.lease DROP CONSTRAINT IF EXISTS needs_a_newer_ffd,
     ADD CONSTRAINT needs_a_newer_ffd CHECK (NOT held OR owner LIKE '%"format":%')"""
 

@@ -36,6 +36,7 @@ class LivenessProbe:
             return False
         if self._probe is not None and self._probe.result() and self._probed_row == row:
             return True
+        # `told` is the address that the holder advertises.
         self._probe, self._probed_row = asyncio.create_task(_refuses_connections(row.info().told)), row
         return False
 

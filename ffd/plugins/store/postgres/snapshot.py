@@ -20,6 +20,7 @@ from ffd.plugins.store.sqlite.snapshot import EarlierMark, Snapshot
 @asynccontextmanager
 async def open_snapshot(state_dir: Path, settings: PostgresSettings) -> AsyncIterator[Snapshot]:
     """Copy the database's latest commit, and open a view of it. No connection stays open."""
+    # The highest commit that a daemon has seen is read first, so that a running daemon cannot put it ahead of the copy.
     mark = EarlierMark(state_dir / "high-water-postgres")
     try:
         copy = await open_copy(settings, None)

@@ -35,7 +35,7 @@ TABLES = (
 )
 TABLES_EXIST = "SELECT count(*) FROM sqlite_master WHERE name = 'migrations'"
 SKIP_MIGRATION = f"INSERT INTO migrations VALUES {FINISHED_ROWS}"
-# Since storage format 7, the terms in the column `owner` include the holder's format.
+# The column `owner` describes the lease's holder as JSON, which since storage format 7 includes the holder's format.
 EXCLUDE_OLDER_DAEMONS = """CREATE TRIGGER IF NOT EXISTS needs_a_newer_ffd BEFORE UPDATE ON lease
     WHEN new.held AND new.owner NOT LIKE '%"format":%'
     BEGIN SELECT RAISE(ABORT, 'this database needs a newer ffd'); END"""
