@@ -22,7 +22,7 @@ from ffd.simulate.engine import World
 from ffd.views.unallocated_gpus import GpuLevels, classify_gpus
 from ffd.views.usage import cluster_usage, usage_page
 
-NODE_SAMPLES_COUNT = 100_000  # A sample holds for the simulated time, times the nodes, divided by this.
+NODE_SAMPLES_COUNT = 100_000  # A sample is valid for (time simulated so far) * (number of nodes) / this.
 MIN_SAMPLES_COUNT = 100
 
 

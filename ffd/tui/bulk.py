@@ -31,7 +31,8 @@ async def _cancel(client: Client, run: WorkflowPage) -> Sequence[str]:
 
 async def _retry(client: Client, run: WorkflowPage) -> Sequence[str]:
     preview = await client.preview_retry(str(run.id))
-    # `lost` leaves out a successful task that comes after a failed one. A `finally` task is meant to run in each round.
+    # Refuse a retry that would discard successful work. `preview.lost` omits the successful tasks that come after a
+    # failed one, so they are added. A `finally` task does not count, because it is meant to run in each round.
     redone = [each.task for each in preview.again if each.state == "succeeded" and each.task not in preview.lost]
     if redone:
         final = {task.name async for task in client.all_tasks(str(run.id)) if task.finally_}

@@ -5,7 +5,8 @@
     racks in a block     block-00 ■■▪· ■■■■
     two nodes per cell   00 ■▪■■  01 ■■■■
 
-Nodes are identified by their position in the list of all nodes.
+A *cell* is one character. A *slot* is the cells of one node, or the single cell that several nodes share. Nodes are
+identified by their position in the list of all nodes.
 """
 
 from __future__ import annotations

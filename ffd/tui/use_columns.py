@@ -29,7 +29,10 @@ def use_column(
     values_of: Callable[[Any], UseValues | None] = current_use,
     is_expected: Callable[[Any], bool] = lambda row: False,
 ) -> Column:
-    """Define a column. It shows `-` in a row for which a measurement `is_expected` but missing."""
+    """Define a column. It shows `-` in a row for which a measurement `is_expected` but missing.
+
+    A narrow terminal hides the columns with the lowest `worth` first.
+    """
 
     def value(row: Any) -> float | None:
         return getattr(values_of(row), resource.field, None)

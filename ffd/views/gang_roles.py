@@ -20,6 +20,7 @@ def role_pages(live_task: LiveTask, number: int | None) -> tuple[GangRolePage, .
     """List the gang roles of the item `number` with their nodes and measured use, or else those of the whole task."""
     task = live_task.vertex.spec if number is None else live_task.vertex_of(number).spec
     running, uses = (None, {}) if number is None else (live_task.items[number].live, last_uses(live_task, number))
+    # A request field with an expression, such as `rollout.replicas`, has a value only in an item's own spec.
     unevaluated = [key.rpartition(".") for key in task.request_fields] if task is live_task.vertex.spec else []
     is_per_item = any(field == "replicas" for _, _, field in unevaluated)
     pages = []

@@ -30,7 +30,10 @@ def streak_pages(state: State, now_ms: int) -> dict[str, StreakPage]:
 
 
 def _current_streaks(state: State, now_ms: int) -> dict[str, dict[int, Streak]]:
-    """Return the reported streaks, except those that time has ended. The core notices that only at its next input."""
+    """Return the reported streaks by host and GPU, without those that have expired or that a running task has ended.
+
+    The core itself removes those only at its next input.
+    """
     oldest_ms = now_ms - state.policy.quarantine_window_ms
     found: dict[str, dict[int, Streak]] = {}
     for host, by_gpu in state.streaks.hosts.items():

@@ -1,7 +1,7 @@
 """Build the API responses that list tenants, quotas and fair shares.
 
 The root tenant is shown as `/`. Amounts use display units: GPUs and CPUs with up to three decimals, sizes in bytes, and
-plain counts.
+plain counts. Here, a `node` is a tenant in the tree of tenants, and not a machine.
 """
 
 from __future__ import annotations

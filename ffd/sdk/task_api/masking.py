@@ -1,4 +1,8 @@
-"""Keep the task's secrets out of the outputs, checkpoints and metric names that the SDK sends to the daemon."""
+"""Keep the task's secrets out of the outputs, checkpoints and metric names that the SDK sends to the daemon.
+
+An output with a secret is replaced whole (`mask_output`). A checkpoint gets placeholders (`hide_secrets`), which are
+replaced by the secrets again when it is loaded (`restore_secrets`).
+"""
 
 from __future__ import annotations
 

@@ -29,6 +29,7 @@ class CheckpointSaver:
         world.on_launch = self._schedule
 
     def _schedule(self, attempt: AttemptId, began_at_ms: int, ends_at_ms: int) -> None:
+        """Add a launched attempt's future saves to the simulation, if its task has `checkpoint.each`."""
         current = self._world.state.current(attempt)
         if current is None or not current[1].vertex.spec.lists_checkpoints:
             return

@@ -4,7 +4,9 @@ The first available source is used:
 
 1. `VIRTUAL_OUTPUTS`, or what a running attempt has already reported.
 2. The same task in another run of the snapshot, if it has the same project and name.
-3. A placeholder.
+3. A *placeholder*, which is a made-up value.
+
+A guess is *decisive* if a condition, a fan-out or a resource request depends on it.
 """
 
 from __future__ import annotations

@@ -15,7 +15,10 @@ SHOWN_COUNT = 10
 
 
 class Outcomes:
-    """The outcomes of the runs that exist when a simulation begins. `guessed` has the IDs of those with guesses."""
+    """The outcomes of the runs that exist when a simulation begins.
+
+    `guessed` has the IDs of the runs that read an output whose value the simulation has made up (see `guesses`).
+    """
 
     def __init__(self, world: World, guessed: Container[int]) -> None:
         self._world = world

@@ -23,6 +23,7 @@ COLUMNS = {
 
 
 def cells(row: Row, cluster: Cluster) -> Row:
+    """Convert a row to the columns of ffd's own trace format, which are the values of `COLUMNS`."""
     if not row["scheduled_time"]:
         raise SkipRow("jobs that never started")
     ran_ms = timestamp_ms("deletion_time", row["deletion_time"]) - timestamp_ms("scheduled_time", row["scheduled_time"])

@@ -36,6 +36,7 @@ FAILED = ("BOOT_FAIL", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREE
 
 
 def cells(row: Row, cluster: Cluster) -> Row:
+    """Convert a row to the columns of ffd's own trace format, which are the values of `COLUMNS`."""
     job_id = row.get("jobid") or row.get("jobidraw", "")
     if "." in job_id:
         raise SkipRow("job steps")

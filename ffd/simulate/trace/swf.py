@@ -38,6 +38,7 @@ PARTS = ("2", "3", "4")
 
 
 def cells(row: Row, cluster: Cluster) -> Row:
+    """Convert a row to the columns of ffd's own trace format, which are the values of `COLUMNS`."""
     known = {name: cell for name, cell in row.items() if cell != UNKNOWN}
     if known.get("status") in PARTS:
         raise SkipRow("partial job runs")

@@ -70,6 +70,9 @@ class ItemRows(Rows):
 
 
 def _lacks_score(page: ItemPage) -> bool:
-    """Return whether only an item's history has its score. A warning may say that NaN has cost it an output."""
+    """Return whether an ended item needs its last metrics from the event log, because it may lack an output.
+
+    An item with a warning counts too, because the warning may be about an output that was dropped for being NaN.
+    """
     may_lack_output = not page.outputs or bool(page.warning)
     return page.state in TERMINAL and page.attempt > 0 and may_lack_output and not page.progress

@@ -51,7 +51,7 @@ class Why(Report):
         super().__init__()
         self.crumb = f"{called} why".strip()
         self.subject = subject
-        self.is_whole = False
+        self.is_whole = False  # whether the tables of checks and waiting tasks are shown
         self._asked_at_s = 0.0  # when the last full answer arrived
 
     def target(self) -> refs.Target:

@@ -1,4 +1,7 @@
-"""Describe when a running attempt last wrote to its log or reported progress, for `ffd why` and `ffd describe`."""
+"""Describe when a running attempt last wrote to its log or reported progress, for `ffd why` and `ffd describe`.
+
+The daemon keeps the time of a report only in memory. Activity `is_partial` if the attempt is older than that memory.
+"""
 
 from __future__ import annotations
 

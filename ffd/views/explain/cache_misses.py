@@ -1,4 +1,7 @@
-"""Say why a task with `cache` had to run, from the misses that `cache.misses` has recorded."""
+"""Say why a task with `cache` had to run, from the misses that `cache.misses` has recorded.
+
+An item has an `origin` if it reused a result, and a `number` above 0 once it has had an attempt.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The `ffd why` check of whether a gang would fit if nothing else were running on the cluster."""
+"""The `ffd why` check of whether a gang would fit if nothing else were running on the cluster.
+
+Its verdict is "fail" if the gang can never fit, "wait" if it needs nodes that are absent or *closed* (not accepting
+work), and otherwise "pass". A *part* of a gang is all its replicas with the same request.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 A short task that runs on such nodes is a *guest*, and the reservations are its *hosts*. A longer guest is allowed if
 the waiting gang can stop it. `held_back` calls `note_guest_advice`, and the scheduler's `guest_admission` has the
 rules.
+
+A *window* gives the longest duration that a guest may have, with one limit for stoppable guests and one for others.
+*Backfill* is the ordinary case of a task that ends before the reservation begins.
 """
 
 from __future__ import annotations

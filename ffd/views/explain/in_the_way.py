@@ -1,5 +1,4 @@
-"""Find the running tasks that a waiting gang needs to end, so that `ffd why` and the views of reserved GPUs can name
-one.
+"""Find the running tasks that must end before a waiting gang can start, for `ffd why` and the views of reserved GPUs.
 
 The gang's *plan* is its reservation, or the hold that keeps its nodes while it recovers from a failure. A *guest* is a
 short task that was allowed onto the reserved nodes.
@@ -22,7 +21,7 @@ from ffd.core.text import blockers_text
 
 
 def attempts_in_the_way(state: State, plan: Reservation | RecoveryHold, now_ms: int) -> list[AttemptId]:
-    """List the attempts that must end before a gang can start. The one that should run longest is first, or the oldest.
+    """List the attempts that must end before a gang can start. Sort them by expected end, the latest first.
 
     A reservation does not list the attempts that started on its nodes after it was made. They are in the way if the
     gang needs all GPUs of their node, or if nothing else is. A guest that the gang may stop is not in its way.
