@@ -1,4 +1,4 @@
-"""Evict cached results by the size of their blobs. The blob collector does this before it marks the cache.
+"""Evict cached results by the size of their blobs. The blob collector calls this before it deletes unused blobs.
 
 Only blobs that nothing but the cache keeps count, because evicting any other result would free no space. A project's
 oldest results are evicted until those blobs fit both of these limits:

@@ -44,7 +44,7 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
     near = nearest(state, subject, exam.domains, exam.models(exam.sizes[-1]))
     exam.findings.short_part = near.part
     avoided = []  # why the item cannot use some hardware that looks free
-    # A suspect is a node that may have caused the item's last failure.
+    # A suspect is a node or GPU that may have caused the item's failure.
     suspect = suspect_to_avoid(state, exam.live, subject.task, subject.number, exam.now_ms)
     if suspect is not None:
         avoided.append(suspect_text(suspect))
