@@ -22,6 +22,7 @@ from ffd._portable.shell_files import load_shell
 
 REMEMBERED_CHARS = 8_000  # of the list of jobs. A shell may forget the exit codes of more jobs than fit.
 
+# These values of the shell functions depend on the script, so `with_checked_waits` fills them in.
 _PLACEHOLDERS = {"UNKNOWN": "{unknown}", "STOPPED": "{stopped}", "TRAPS_SIGNALS": "{traps_signals}"}
 _FUNCTIONS = " ".join(
     load_shell(__file__, "background_jobs.sh", REMEMBERED_CHARS=REMEMBERED_CHARS, **_PLACEHOLDERS).split()
@@ -62,7 +63,10 @@ def with_checked_waits(script: str) -> str:
 
 
 def _bare_waits(script: ShellScript) -> set[int]:
-    """Return the offsets of the `wait` commands to check. A function may be a trap's handler, which must finish."""
+    """Return the offsets of the `wait` commands to check.
+
+    If the script has a trap, those in braces are left out, because they may be in its handler, which must finish.
+    """
     has_trap = any(command.words[0].text == "trap" for command in script.commands if command.words)
     offsets = set()
     braces_count = 0
@@ -83,6 +87,7 @@ def _traps_signals(script: ShellScript) -> bool:
 
 
 def _is_understood(script: str, parsed: ShellScript) -> bool:
+    """Return whether the script avoids the syntax that `ShellScript` may misread, so that it is safe to rewrite."""
     words = (word for command in parsed.commands for word in (*command.words, *command.redirected))
     substitutions = (code for word in words for code in word.substitutions)
     return not _HARD_TO_PARSE.search(script) and not any(map(_HARD_SUBSTITUTION.search, substitutions))

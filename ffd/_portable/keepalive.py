@@ -8,7 +8,8 @@ PHASE = "keepalive"
 PER_TIMEOUT_COUNT = 10
 MIN_INTERVAL_MS = 250
 MAX_INTERVAL_MS = 30_000
-MAX_UNHEARD_MS = 30 * 60_000  # while the daemon hears other nodes, a task's own outage postpones a stop this long
+# The longest that a task's lost connection postpones its progress timeout, if the daemon still hears other nodes
+MAX_UNHEARD_MS = 30 * 60_000
 WAITING_NOTICE = "the daemon has not answered yet; this time counts for no progress timeout"  # daemons search for it
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-# Searched in a relative path after a leading slash. It is also valid for `grep -E`.
+# Search for these patterns in a relative path with "/" prepended. They are also valid for `grep -E`.
 _NEVER_A_RESULT = r"/[.]|[.]tfevents[.]|([.](log|lock|pyc|egg-info)|/(__pycache__|logs|wandb))(/|$)"
 LOG_OR_CACHE = rf"{_NEVER_A_RESULT}|([.]out|/cache)(/|$)"
 

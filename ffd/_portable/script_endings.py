@@ -69,7 +69,7 @@ def _is_instant(command: ShellCommand) -> bool:
 
 
 def reached_commands(script: ShellScript) -> Iterator[ShellCommand]:
-    """Yield the commands that every successful run reaches. They end at the first `exit` that may be a success."""
+    """Yield the commands that every successful run reaches. Stop at an `exec`, or an `exit` that may be a success."""
     unconditional = {id(command) for command in unconditional_commands(script)}
     for command in script.commands:
         if id(command) in unconditional:

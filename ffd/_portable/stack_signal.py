@@ -28,9 +28,13 @@ _FIRST_DESCRIPTOR = 1000  # The program's own files get the same numbers as with
 
 
 def register(is_automatic: bool = False) -> None:
-    """Install the handler, unless the program already uses SIGURG or the system is not Linux."""
+    """Install the handler, unless the program already uses SIGURG or the system is not Linux.
+
+    `is_automatic` means that `sitecustomize` calls this, and not `import ffd`.
+    """
     signals = sys.modules.get("_signal")  # Only a program that embeds Python may lack this module.
     guard = getattr(signals, "signal", None)
+    # After an earlier registration, `guard` is the wrapper from `_unregister_on_takeover`.
     if hasattr(guard, "ffd_mark_imported") and not is_automatic:
         guard.ffd_mark_imported()  # type: ignore[union-attr]
     if (is_automatic and guard is None) or not _is_signal_free():

@@ -46,7 +46,7 @@ class LossWatch:
 
 
 def is_pod_directory(path: str) -> bool:
-    """Return whether ffd chose a pod's checkpoint directory, which then lasts only if it is on the checkpoint claim."""
+    """Return whether `path` is a checkpoint directory that ffd chose. It lasts only with a checkpoint claim."""
     return path == "/ffd/checkpoint" or path.startswith("/ffd/saved/")
 
 

@@ -3,7 +3,8 @@
 The daemon uses these reports to tell an attempt that advanced before it failed from one that fails repeatedly at the
 same place. The entry point is `reporting_checkpoints`.
 
-A file counts once the program has outlived it by `scheduling.progress_ms`, so a crash during a save is no progress.
+A file counts once the program has kept running for `scheduling.progress_ms` (`period_s`) after the file was found. A
+crash during a save is therefore no progress.
 After a stop, the remaining files are reported at once, because many programs save only when they are asked to stop.
 Logs, settings and temporary files never count, because a program writes them even if it then fails at its first step.
 Only rank 0 looks, so the cost does not grow with the size of a gang.

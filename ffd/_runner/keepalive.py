@@ -48,6 +48,7 @@ def _send(interval_s: float, timeout_s: float, stopped: threading.Event) -> None
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # They must interrupt the main thread.
     daemon = DaemonLink(silence_s=max(interval_s, MIN_RESPONSE_S))
     failures_count = 0
+    # When the next keepalive, the next notice and the outage's final notice are due. Infinity means no further notice.
     due_s = notice_due_s = last_notice_s = -math.inf
     while not stopped.wait(max(0, due_s - time.monotonic())):
         due_s = time.monotonic() + interval_s

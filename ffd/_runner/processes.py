@@ -24,7 +24,7 @@ from ffd._portable.process_tree import ProcessStat, all_pids
 from ffd.sdk.task_api.lines import notice
 
 WAIT_S, FINISH_WAIT_S, POLL_S = 2, 30, 0.05
-INPUTS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.
+INPUTS = (63, 62, 0)  # the descriptors that a filter reads; one that Bash has only just forked still uses 63 or 62
 FORKED_FLAG = 0x40  # PF_FORKNOEXEC: the process has not called exec since it was forked
 UNBUFFERED = (b"tee", b"cat")  # These have passed on all their input when they sleep.
 GAVE_UP = "a background process that reads from a pipe is still running, so artifacts that it writes may be incomplete"

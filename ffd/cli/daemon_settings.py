@@ -21,7 +21,7 @@ def settings_to_start(session: Session, config: str | None, given: dict[str, Any
 
     loaded = read_settings(config)
     settings = _with_flags(session, loaded, given, has_file=bool(config))
-    stated = replace(loaded.daemon, **given)
+    stated = replace(loaded.daemon, **given)  # only what the user has set, without the defaults of `_with_flags`
     if settings.daemon.runtime != runtime_choice.SLURM:
         if settings.daemon.state_dir == session.config.state.text:
             runtime_choice.warn_of_other_hosts(session.config)

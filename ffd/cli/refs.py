@@ -58,7 +58,7 @@ ROLE_PATTERN = click.option("--role", default="", metavar="NAME", help="The gang
 
 
 async def pinned(client: Client, target: Target) -> Target:
-    """Return a target that names only the run that a change selects now, for a command that makes several requests.
+    """Resolve a name such as `train` to one run, so that all requests of a command change the same run.
 
     If there is no such run, return `target`, so that the command's own request is refused and audited.
     """
@@ -75,7 +75,10 @@ async def pinned(client: Client, target: Target) -> Target:
 
 
 async def say_whose(client: Client, ref: str) -> None:
-    """Print whose run `ref` selects, for a command that sends it only in streams, which carry no notes."""
+    """Fetch the run, so that the client prints the daemon's note about whose run `ref` selects.
+
+    A command that sends `ref` only in streams needs this, because streams carry no notes.
+    """
     if ref and not EXACT_REF.fullmatch(ref):
         with suppress(Refusal):  # The command's own request reports it.
             await client.get(ref)

@@ -19,10 +19,10 @@ def read_settings(config: str | None) -> Settings:
 
 
 def with_personal_defaults(settings: Settings) -> Settings:
-    """Adapt settings that come from no file to one person's machine, where priority only reorders the queue.
+    """Adapt settings that come from no file to one person's machine.
 
-    A task without a checkpoint would start again from nothing, and could overwrite its own results. Daemons that
-    simulate nodes or manage a cluster keep the usual defaults.
+    Only a task with a checkpoint can be preempted there. Any other would start again from nothing, and could overwrite
+    its own results. Daemons that simulate nodes or manage a cluster keep the usual defaults.
     """
     from msgspec.structs import replace
 

@@ -1,4 +1,7 @@
-"""Submit the workflow of `ffd shell`."""
+"""Submit the workflow of `ffd shell`.
+
+`idle` is how long the shell may stay unused. A *trial* is a shell that runs one command, as in `ffd shell -- COMMAND`.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ Each table maps (state, trigger) to the next state, and a missing key is an ille
 name, with a suffix if the event can lead to several states, e.g. `WorkflowReopened.waiting`. Only a manual retry
 (`WorkflowReopened`, `ItemsRequeued`), a superseded checkpoint or a spare worker leaves a terminal state.
 
+A workflow is *doomed* once its outcome is decided, although tasks may still run. A task is `open` once it has its
+items. A *spare worker* is an item that a work queue no longer needs.
+
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """
 

@@ -5,7 +5,7 @@ The task wrapper calls `compare_runs` after the upload. An artifact that the pro
 `ffd/plugins/_runtime/shell_wrapper/earlier_runs.sh`.
 
 Each run leaves a `.made` file for the next, with three lines: the work's digest and the artifact's checksum, the path,
-and the files that the task wrote, as JSON.
+and the files that the task wrote, as JSON. The digest is COMMAND.INPUTS (see `core.cache.work_digest`).
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ def compare_runs(setup: Setup, name: str, leftovers: Leftovers, records: list[Re
     earlier_work, earlier_checksum, earlier_files = _read(path)
     is_finished_work = earlier_checksum == checksum and earlier_work.partition(".")[0] == work.partition(".")[0]
 
-    if OldArtifact(name) in records:
+    if OldArtifact(name) in records:  # This warning says that the program did not touch the artifact.
         if is_finished_work:
             records = [each for each in records if each != OldArtifact(name)]
-            if earlier_work != work:
+            if earlier_work != work:  # Only INPUTS differs, which matters if the program has used the SDK.
                 records.append(OldArtifact(name, has_same_command=True))
         return records
 
@@ -49,7 +49,7 @@ def compare_runs(setup: Setup, name: str, leftovers: Leftovers, records: list[Re
     stale_results = stale & results if results else stale  # If all files look like logs, they are the results.
     if stale_results and not is_finished_work:
         records = [*records, TaskWarning(name, "earlier", min(stale_results))]
-        work = UNKNOWN
+        work = UNKNOWN  # The next run must not take this artifact for finished work.
     with suppress(OSError), open(path, "wb") as record:
         record.write(os.fsencode(f"{work} {checksum}\n{leftovers.path}\n{json.dumps(written)}"))
     return records

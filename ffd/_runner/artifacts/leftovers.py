@@ -4,7 +4,9 @@ This matters only if the artifact's path outlives the attempt. The task wrapper 
 starts, and calls `finish` after a success. The method is that of `ffd/plugins/_runtime/shell_wrapper/leftovers.sh`.
 
 An attempt leaves a small file, the *record*, for the next one. It has three lines: the attempt that wrote it, the path,
-and the files that were there before, as JSON.
+and the files that were there before, as JSON. If the next attempt finds a record, the files that differ from that list
+are the *leftovers*. `finish` reports those that the program has neither deleted, replaced nor emptied. It deletes the
+record, unless the next attempt must still know about untouched leftovers.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class Leftovers:
         self._emptied: Callable[[], set[str]] = set  # returns the leftovers that the program has emptied
         run = env.get("FFD_RUN", "")
         item = f"{run}/{env.get('FFD_TASK')}[{env.get('FFD_ITEM')}]#"
-        self._owner = f"{item}{env.get('FFD_ATTEMPT')}"
+        self._owner = f"{item}{env.get('FFD_ATTEMPT')}"  # the attempt that a warning would name
         self.initial: dict[str, list[int]] = {}  # the files before the program started
         if not self.record:
             return
@@ -92,7 +94,7 @@ class Leftovers:
 def record_path(setup: Setup, path: str) -> str:
     """Return the path of an artifact's record, or "" if the artifact is deleted with the attempt."""
     real, volumes = os.path.realpath(path), setup.plan["shared"]
-    if volumes is None:
+    if volumes is None:  # The replica is not a pod.
         records = "" if setup.directory and is_inside(real, setup.directory) else setup.plan.get("records", "")
     else:
         volume = max((each for each in volumes if is_inside(real, each)), key=len, default="")

@@ -2,6 +2,9 @@
 
 A thread does the sending, so that reading continues while the daemon is unreachable. Each group of metrics has its own
 buffer. With one buffer, a program that writes many metrics at each step would cause several requests per step.
+
+A *group* has up to `BATCH_NAMES_COUNT` metrics. `add` collects a group's values at one step in a *row*, which moves to
+the buffer when the step changes or a report is due.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from ffd.sdk.reporting.points import BATCH_NAMES_COUNT, PointBuffer
 from ffd.sdk.reporting.report_schedule import Pace, ReportSchedule
 from ffd.sdk.task_api.lines import notice
 
-PROCESS = 1 << 20  # above every local rank, so that a metric that the program reports itself takes precedence
+# The reader's process number. It is above every local rank, so that the program's own metrics take precedence.
+PROCESS = 1 << 20
 BUFFER_BYTES = 8 << 20  # for each group of metrics
 CHECK_S = 1.0
 

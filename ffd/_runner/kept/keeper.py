@@ -17,7 +17,10 @@ LINKS_GONE = "its links were deleted, probably for lack of space"
 
 
 class CheckpointKeeper:
-    """One thread may call `scan` while another calls `report`. Create it before the program starts."""
+    """One thread may call `scan` while another calls `report`. Create it before the program starts.
+
+    `old_ids` are the checkpoints that exist at that time. `limit_bytes` is the most space that the links may cost.
+    """
 
     def __init__(self, links: CheckpointLinks, limit_bytes: int, old_ids: frozenset[str]) -> None:
         self._links = links

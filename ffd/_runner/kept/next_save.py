@@ -26,10 +26,10 @@ class NextSave:
 
     def __init__(self, links: CheckpointLinks) -> None:
         self._links = links
-        self._old_names = set(checkpoint_steps(links.directory, links.pattern))  # A cut save is not in progress.
+        self._old_names = set(checkpoint_steps(links.directory, links.pattern))  # never taken for a save in progress
 
     def ample_bytes(self) -> int:
-        """Return the free space below which spare checkpoints are evicted. This reads no files."""
+        """Return the free space below which the less valuable, *spare* checkpoints are evicted. This reads no files."""
         return AMPLE_SAVES_COUNT * self._checkpoint_bytes()
 
     def needed_bytes(self) -> int:

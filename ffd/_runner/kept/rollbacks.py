@@ -26,7 +26,7 @@ class RollbackFinder:
     def __init__(self, links: CheckpointLinks) -> None:
         self._links = links
         self._note = Note(f"{links.root}/PRESENT")
-        self._gone: set[str] = set()  # spares later scans a look at these
+        self._gone: set[str] = set()  # the IDs whose files are deleted, which later scans skip
         self.rolled_back = set(self._note.value.get("rolled_back", ()))
 
         current = [record for record in links.records.values() if record.id not in self.rolled_back]
@@ -36,7 +36,7 @@ class RollbackFinder:
         remaining += [saved_at.get(each.name, (each.saved_at_ms, each.step)) for each in links.complete_markers()]
         newest = max(remaining, default=(-1, -1))
         newer = {record.id for record in current if (record.saved_at_ms, record.step) > newest}
-        if newer.intersection(self._note.value.get("present", ())):
+        if newer.intersection(self._note.value.get("present", ())):  # One vanished after the last attempt's last scan.
             self.rolled_back |= newer
 
     def note_present(self) -> None:

@@ -8,8 +8,9 @@ A link costs nothing while the program still has the file. With a limit of 20 GB
     c-30         yes                  0, so it is kept; once the program deletes it, one of the three is evicted
 
 The daemon says in which order to evict (`ffd.core.workflow.checkpoints.ranking`). A save cannot wait for the daemon,
-so the wrapper evicts by the last order that it got, and reports afterwards. Spare checkpoints go early, but any
-other only if the next save would not fit (see `next_save`).
+so the wrapper evicts by the last order that it got, and reports afterwards. That order divides the checkpoints into
+*spare* and *needed* ones. A spare one is evicted once the disk lacks room for two saves, and any other only if the next
+save would not fit (see `next_save`). A checkpoint is *held* while it has its links.
 """
 
 from __future__ import annotations

@@ -13,6 +13,6 @@ MPI_DEFAULTS = {"OMPI_MCA_hwloc_base_binding_policy": "none", "PRTE_MCA_hwloc_de
 class Options(NamedTuple):
     launcher: str
     cpus_count: int = 0  # 0 if the task requests none
-    forwards_stop: bool = False  # Signals reach only this process, and not its whole process group.
+    forwards_stop: bool = False  # A stop signals only the launcher, which must pass it on to the program.
     session_file: str = ""  # Tells a pod's stop hook which Unix session to signal. The cluster runs outside it.
     is_alone: bool = False  # This replica runs all processes of the gang, and the command already includes `mpirun`.

@@ -69,7 +69,7 @@ def install(uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str
 def install_requirements(
     uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str, arguments: Sequence[str]
 ) -> None:
-    """Install a lock file of version 0.2, which is a requirements file with exact versions."""
+    """Install a lock file from ffd 0.2, which is a requirements file with exact versions."""
     lines = logical_lines(lock)
     if any(not line.startswith("-") for line in lines):
         command = ["pip", "install", "-r", "-", "--python", python, "--no-deps", *uv.mirror_arguments(lines)]

@@ -1,7 +1,7 @@
 """Provide the commands that a project declares, such as `[project.scripts]`, without installing the project.
 
 `uv run` installs the project as editable, so its commands run the code in the project's directory. An environment is
-shared by tasks with different snapshots, so each command finds that directory through a variable.
+shared by tasks with different snapshots, so each command finds that directory through the variable `CODE_ROOT`.
 """
 
 from __future__ import annotations

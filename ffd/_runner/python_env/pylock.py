@@ -1,6 +1,6 @@
 """Read and edit a `pylock.toml` (PEP 751) as uv writes it, for the lock file of a task's Python environment.
 
-The result is hashed, so its formatting must stay. A `Package` is therefore the text of its table:
+The lock is hashed, so an edit must keep its formatting. A `Package` is therefore the text of its table:
 
 [[packages]]
 name = "numpy"

@@ -65,7 +65,7 @@ class Cgroup:
                 mount = ROOT / controllers
                 own = mount / path.strip("/")
                 directory = own if own.is_dir() else mount  # Container runtimes mount only the container's own group.
-                # The machine's root group has the first file in version 1, and lacks the second in version 2.
+                # Skip the machine's root group. It has `release_agent` in version 1, and no `cgroup.type` in version 2.
                 if not (directory / "release_agent").exists() if controllers else (directory / "cgroup.type").exists():
                     self._directories.update(dict.fromkeys(controllers.split(","), directory))
 

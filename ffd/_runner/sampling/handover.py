@@ -33,7 +33,7 @@ def publish(directory: str, samples: Iterable[Json]) -> None:
 
 
 class SampleReader:
-    """A reader that returns each sample at most once. It skips those that precede it, which may have been sent."""
+    """A reader that returns each sample at most once. It skips those from before its start, which may be sent."""
 
     def __init__(self, directory: str) -> None:
         self._path = f"{directory}/{NAME}"

@@ -55,6 +55,7 @@ class Activity:
         return is_computing or has_visitor or has_client or has_job
 
     def _last_command_ns(self) -> int:
+        """Return when the latest SSH command started, by the file `USED` that each one touches, or 0."""
         try:
             return os.stat(self._used_path).st_mtime_ns
         except OSError:

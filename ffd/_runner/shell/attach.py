@@ -1,4 +1,7 @@
-"""`ffd-shell attach`, which connects its terminal to the shell of `host`."""
+"""The command `ffd-shell attach`, which `ffd shell` runs inside the task to connect the user's terminal to the shell.
+
+The module `host` owns the shell and listens on a Unix socket. `frames` defines the messages.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ START_WAIT_S = 30.0  # The task counts as running shortly before its host listen
 def attach(directory: str, viewer: str = "", shown_bytes: int = 0) -> int:
     """Relay keys and output until the user detaches or the shell ends, and return the exit code.
 
-    A `viewer` that connects again continues after the `shown_bytes` that it has received. Nothing else may be printed.
+    `viewer` identifies the client. If it connects again, it continues after the `shown_bytes` that it has received.
+    That count would be wrong if this command printed anything but the shell's output.
     """
     os.chdir(directory)
     saved = termios.tcgetattr(0)

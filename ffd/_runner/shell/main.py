@@ -1,4 +1,7 @@
-"""The command `ffd-shell`."""
+"""The internal command `ffd-shell`, which runs inside the task of an `ffd shell`.
+
+`serve` starts the shell, `attach` connects a terminal to it, and `check` lists the results that a program left out.
+"""
 
 from __future__ import annotations
 

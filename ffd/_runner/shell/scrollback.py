@@ -1,4 +1,4 @@
-"""The recent output of a shell, from which a viewer continues after a lost connection."""
+"""The recent output of a shell, from which an attached client, a *viewer*, continues after a lost connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Name the artifacts and outputs that a task's program has not produced, after `ffd-task` has run it successfully."""
+"""Name the artifacts and outputs that a task's program has not produced, after it has succeeded in an `ffd shell`.
+
+A shell that reproduces a task has the command `ffd-task`, which runs that task's program and then this check.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ def check_results(directory: str) -> int:
     if program["function"]:  # The task wrapper creates the artifacts from the files that a function returns.
         return 0
     code = 0
-    for variable in settings.get("env", {}):
+    for variable in settings.get("env", {}):  # one variable for each artifact's location
         path = os.environ.get(variable, "")
         if "://" not in path and not os.path.exists(path):
             notice(missing_artifact_text(variable.removeprefix(ARTIFACT), os.path.abspath(path)))

@@ -49,7 +49,10 @@ async def fit_advice(caller: RequestContext, page: Explain, workflow: Callable[[
 
 
 async def offer_trial(caller: RequestContext, workflow: int, page: Explain) -> Explain:
-    """Add the trial to the advice for a queued GPU task that has never started, if the caller may open its shell."""
+    """Suggest a *trial* of a queued GPU task that has never started: a short run of its program in a shell.
+
+    The trial needs no GPUs. It is suggested only if the caller may open that shell.
+    """
     answer = page.answer
     if answer is None or answer.state != "ready" or not answer.task:
         return page

@@ -33,7 +33,7 @@ def require_daemon_user(access: RequestContext, project: str, target: str = "") 
 
 
 async def is_closed(access: RequestContext, workflow: int) -> bool:
-    """Return whether the caller is denied access because a task of the workflow inherits the daemon's environment."""
+    """Return whether the workflow is closed to the caller, because it inherits the variables of the daemon's user."""
     if access.is_daemon_user:
         return False
     if (await access.engine.stored_run(workflow)).row.inherits_terminal:

@@ -39,7 +39,7 @@ class ArtifactFiles:
         self._path = path
         root, owners = os.path.realpath(runs_dir), [str(workflow)]
         with suppress(OSError):
-            owners += filter(str.isdecimal, os.listdir(f"{root}/{workflow}/{USES}"))
+            owners += filter(str.isdecimal, os.listdir(f"{root}/{workflow}/{USES}"))  # the workflows that it reused
         self._allowed = tuple(f"{root}/{owner}/" for owner in owners)
 
     def entries(self) -> list[Entry]:

@@ -28,6 +28,7 @@ class RunFacts(msgspec.Struct):
     Attributes:
         label: The value of the label `ffd-notify`, or None.
         retried_at_ms: When the ended run was last retried, or 0.
+        is_scheduled: Whether a schedule started the run. `--mine` then covers only its problems.
         may_have_doubts: False if the run certainly has no doubt or warning, so that its page need not be read.
         has_older_start: Whether the run started before the sink existed.
         started_tasks: The tasks whose wait has been checked.

@@ -45,7 +45,7 @@ def schedule_digest(submission: Submission) -> str:
 
 
 async def with_contents(page: SchedulePage, submission: Submission, submitter: Submitter, team: str) -> SchedulePage:
-    """Add the parameters, the priority and the digest. This may compile the file, in the turn of the caller's team."""
+    """Add the parameters, the priority and the digest. If that compiles the file, it counts against `team`."""
     params = submission.params | submission.params_text
     with suppress(Refusal):  # A file that is no longer valid must stay readable, so its values stay text.
         params = await submitter.typed_params(submission, team)
@@ -60,7 +60,7 @@ async def with_upgrade_warnings(
     if page.release == __version__:
         return page
     warnings = await submitter.stored_mistakes(access, submission)
-    if not page.release:
+    if not page.release:  # The schedule was set before 0.12.0.
         from ffd.api.operations.schedule_upgrade import changes_of_meaning  # see ffd.daemon.slow_imports
 
         warnings += await anyio.to_thread.run_sync(changes_of_meaning, submission, page.params or {})

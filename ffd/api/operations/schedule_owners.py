@@ -33,7 +33,10 @@ def blocked_reason(name: str) -> str:
 async def check_owner(
     records: Records, auth: Auth, name: str, project: str, job: bytes | None
 ) -> tuple[Principal, str]:
-    """Return the owner with their current roles, and why they may not submit, or "". `job` is the owner's record."""
+    """Return the owner with their current roles, and why they may not submit, or "".
+
+    `job` is the schedule's `OWNERS` record, with the claims of a CI job. It is None if the owner is a person.
+    """
     seen = await identities.remembered(records, name)
     if job is not None:
         accepted = identities.decode(job)

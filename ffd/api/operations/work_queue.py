@@ -1,4 +1,8 @@
-"""Check a request of `ffd.work_queue` for the next value, and pass it to the engine. A *worker* is the calling item."""
+"""Check a request of `ffd.work_queue` for the next value, and pass it to the engine.
+
+The items of a task, its *workers*, share one list of values. Each reports the value that it has finished, and gets the
+position of the next. `ValueRequest` describes the fields.
+"""
 
 from __future__ import annotations
 

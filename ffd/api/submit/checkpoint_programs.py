@@ -1,10 +1,12 @@
 """Find out whether the program of a task may save files in $FFD_CHECKPOINT_DIR.
 
-    The task's definition, `files` and the snapshot's files that they lead to     The program
-    name the variable, or `current().checkpoint_dir`                              uses the directory
-    run a script that is not among them, such as /opt/train.py                    is unknown
-    have no code but shell commands, and no call that saves a value               is unknown
-    are any others                                                                does not use it
+The search reads the task's command, its `files`, and the snapshot's files that they lead to. The first match applies:
+
+    If these texts                                                     the program
+    name the variable, or `current().checkpoint_dir`                   uses the directory
+    run a script that is not among them, such as /opt/train.py         is unknown, so it may use the directory
+    have no code but shell commands, and no call that saves a value    is unknown
+    do none of this                                                    does not use the directory
 
 The search only looks at text (`program_files`), so it misses a module whose name the program computes.
 """

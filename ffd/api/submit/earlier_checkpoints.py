@@ -4,6 +4,9 @@
     ffd run --checkpoint out -- python train.py --epochs 20     gets a warning that names the first run
 
 Only the user knows whether that is meant, so it is not an error. A run with `after` gets no warning.
+
+A `Place` is a checkpoint directory, and a `Training` is the task and arguments that use it. Each directory is compared
+only with the run that used it last.
 """
 
 from __future__ import annotations

@@ -74,7 +74,10 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
 
 
 def variables_of_users(resolver: Task, section: Sequence[Task], names: Sequence[str]) -> dict[str, Text]:
-    """Return the values that the tasks of a resolver give in `env` to the variables `names` of their requirements."""
+    """Return the values of the requirements' variables `names`, from the `env` of the tasks that use the resolver.
+
+    Raise `Refusal` if these tasks disagree about a value, or if it is not known when the run starts.
+    """
     artifact = f"tasks.{resolver.name}.artifacts.lock.uri"
     locks = ((task, python_lock(task.env)) for task in all_role_tasks(section if names else ()))
     users = [task for task, lock in locks if isinstance(lock, Template) and artifact in lock.expressions]

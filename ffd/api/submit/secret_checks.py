@@ -21,7 +21,7 @@ async def check_secrets(
     access: Access, names: Collection[str], project: str, capabilities: Capabilities
 ) -> tuple[str, ...]:
     """Raise `Refusal` unless the project can use each NAME/KEY, and return warnings about those that look wrong."""
-    names = [name for name in names if not name.startswith(SUBMITTER)]  # `run_keys` checks the others.
+    names = [name for name in names if not name.startswith(SUBMITTER)]  # `run_keys` checks those from `--env`.
     if not names:
         return ()
     personal = await personal_secrets(access, names, project)

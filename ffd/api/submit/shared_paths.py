@@ -1,6 +1,6 @@
 """Warn if a schedule's run with other parameters shares a checkpoint or artifact path with an earlier run.
 
-A repeat is refused for such a path. A schedule's runs often share one on purpose, so they get only a warning.
+`ffd run --from` refuses such a path. A schedule's runs often share one on purpose, so they get only a warning.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ WARNINGS_COUNT = 10
 
 
 async def shared_path_warnings(access: Access, command: Submit) -> tuple[str, ...]:
-    """Return a warning for each path that `command` shares with a recent run of the same name."""
+    """Return a warning for each path that `command` shares with the newest run of its name that may have written."""
     pages = await access.engine.workflows(
         ListQuery(project=command.project, name=command.spec.name, limit=LISTED_COUNT)
     )

@@ -1,4 +1,4 @@
-"""The blob store's check for `ffd doctor`."""
+"""Check for `ffd doctor` that the blob store works, and that it has the blobs that the database refers to."""
 
 from __future__ import annotations
 

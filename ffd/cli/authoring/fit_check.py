@@ -96,6 +96,7 @@ def _build_capacity(nodes: Sequence[NodePage], is_empty: bool) -> ClusterCapacit
     for page in () if is_empty else nodes:
         gpus = page.gpu_free_millis
         slices = {profile: tuple(range(count)) for profile, count in page.mig_free.items()}
+        # The tuple has what is free on the node (slots, CPU, memory, disk, GPUs, MIG slices), and whether it is closed.
         capacity.nodes[page.name].restore(
             (
                 page.slot_count - page.slot_used_count,

@@ -1,4 +1,4 @@
-"""The table that divides the whole cluster's GPU-hours, which `ffd usage` and `ffd simulate` print."""
+"""The table that shows what became of the whole cluster's GPU-hours, which `ffd usage` and `ffd simulate` print."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def cluster_usage_table(by_title: Mapping[str, ClusterUsage]) -> str:
-    """Format the hours and the shares of each division, under its title."""
+    """Format one row for each `UsagePart`. Each entry of `by_title` gets a column of hours and one of shares."""
     columns = [Column("WHOLE CLUSTER", lambda part: part.title)]
     for title, usage in by_title.items():
         columns.append(Column(terminal.cell(title), partial(UsagePart.hours_text, usage=usage), right=True))

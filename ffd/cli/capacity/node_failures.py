@@ -1,4 +1,4 @@
-"""The output of `ffd nodes --failures`."""
+"""The output of `ffd nodes --failures`: the nodes that failed, and the *awaited* ones, which hung gangs waited for."""
 
 from __future__ import annotations
 

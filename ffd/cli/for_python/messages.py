@@ -1,4 +1,7 @@
-"""Decode the client's configuration, and encode replies. `ffd.sdk.installed.child_process` is the other end."""
+"""The messages between a Python program and the child processes that work for it, `execute` and `read`.
+
+The child decodes the program's configuration, and encodes replies. `ffd.sdk.installed.child_process` is the other end.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Serve the saved state to a Python program. The argument is its configuration.
+"""Let a Python program read its runs while no daemon is running. The argument is the program's configuration.
 
-For each newline on stdin, this program replies with an address that serves the state as it is at that moment. It exits
-when stdin closes, or on SIGTERM.
+For each newline on stdin, this process replies with an address: the daemon's if one is running, and otherwise that of a
+read-only server for the state directory. That server is replaced when the state changes. The process exits when stdin
+closes, or on SIGTERM.
 """
 
 from __future__ import annotations

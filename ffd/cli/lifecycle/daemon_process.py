@@ -1,4 +1,8 @@
-"""The program of a daemon that `spawn` starts. Its stdout is a socket to its owner, and its stderr is the log."""
+"""The program of a daemon that `spawn` starts in the background.
+
+Its stdout is a socket to the command that started it, the *owner*, and its stderr is the log. A *temporary* daemon is
+started for a command and exits by itself. A *lasting* one runs until it is stopped.
+"""
 
 from __future__ import annotations
 

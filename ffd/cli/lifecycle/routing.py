@@ -1,9 +1,9 @@
 """Send a command's requests to the daemon or, if none is running, to a substitute. `Session` calls these functions.
 
 `send` tries the daemon first. Its fallback is `read_saved_state`, which uses a read-only server, or
-`change_saved_state`, which starts a maintenance daemon. `browse` is for viewers that stay open. `work` is the command's
-async function, which takes a client. `config.chosen` means that the user has configured an address, which never has a
-substitute.
+`change_saved_state`, which briefly runs a daemon that starts no tasks (see `maintenance`).
+`browse` is for viewers that stay open. `work` is the command's async function, which takes a client. `config.chosen`
+means that the user has configured an address, which never has a substitute.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ async def change_saved_state[T](session: Session, work: Work[T], may_create: boo
         try:
             running = await stack.enter_async_context(maintenance.daemon(session, maintenance.refuse_other_runtime))
         except PluginError as error:
-            if error.code != "conflict":
+            if error.code != "conflict":  # A conflict means that another daemon has started meanwhile.
                 raise
             return await send(session, work)
         client = await stack.enter_async_context(session.client())

@@ -28,7 +28,7 @@ async def closing_warnings(client: Client, page: WorkflowPage) -> list[str]:
 
 
 async def ended_tasks(client: Client, page: WorkflowPage) -> list[TaskPage] | None:
-    """Return the tasks of a run that has ended, or none for an unfinished run. Return None if they cannot be read."""
+    """Return the tasks of a run that has ended, or [] for an unfinished run. Return None if they cannot be read."""
     import anyio
 
     if page.state not in ENDED:

@@ -25,8 +25,8 @@ async def code_only_submission(client: Client, ref: str, directory: str, ffd: st
     """Upload `directory` as a new snapshot for the workflow `ref`, and return a submission with only that code.
 
     The stored `code.include` and `code.exclude` select the files. Raise `Refusal` if the workflow has no snapshot, if
-    `directory` has none of the old snapshot's files, or if its Python files build another graph. That error
-    suggests a retry, which starts with `ffd` and ends with `options`.
+    `directory` has none of the old snapshot's files, or if its Python files build another graph. The last error
+    suggests a command, for which the arguments `ffd` and `options` give the start and the end.
     """
     page = await client.get(ref)
     if not page.code:

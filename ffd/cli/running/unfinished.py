@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import WorkflowPage
 
 POLL_S = 0.5
-NO_WAIT = ("", "succeeded", "released")  # values of `after_state`
+NO_WAIT = ("", "succeeded", "released")  # the values of `after_state` with which a run waits for no other run
 
 
 async def cancel_waiting(client: Client, project: str, now: bool) -> None:

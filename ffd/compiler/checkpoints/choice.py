@@ -9,6 +9,8 @@ Suppose that `eval` runs for each checkpoint. What ffd must keep depends on how 
     tasks.eval.succeeded.outputs.score                                   none
     tasks.eval.succeeded.item[argmax(tasks.eval.succeeded.outputs.x)]    the best      `keeps_all` and `chosen_by`
     any other use of tasks.eval.succeeded.item                           any           `keeps_all`
+
+`keeps_all` keeps a checkpoint after its readers have ended, and `chosen_by` says which scores make one the best.
 """
 
 from __future__ import annotations
@@ -45,7 +47,10 @@ def read_keep(raw: RawCheckpoint, path: Path, faults: Diagnostics) -> Ranking | 
 def check_keep(
     producer: Task, readers: Sequence[Task], waiting: Sequence[str], path: Path, faults: Diagnostics
 ) -> None:
-    """Report a `checkpoint.keep` that has no score to go by, or that takes checkpoints from the `waiting` tasks."""
+    """Report a `checkpoint.keep` that has no score to go by, or that would delete checkpoints that a task needs.
+
+    `waiting` names the tasks that get the whole list of checkpoints once the producer has ended.
+    """
     if producer.checkpoint is None or producer.checkpoint.keep is None:
         return
     variable = f"tasks.{producer.name}.checkpoints"

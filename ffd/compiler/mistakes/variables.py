@@ -54,7 +54,7 @@ def gang_variable_names(launcher: str, gpu_count: int) -> frozenset[str]:
 
 
 def warn_of_overridden_env(raw: RawTask, task: Task, path: Path, faults: Diagnostics, is_complete: bool) -> None:
-    """Warn about each `env` entry of a gang that ffd replaces."""
+    """Warn about each `env` entry of a gang that ffd replaces. Unless `is_complete`, the number of GPUs is unknown."""
     is_gpu_count_known = is_complete and "gpus" not in task.request_fields
     gpu_count = task.resources.gpu_count if is_gpu_count_known else _SEVERAL_GPUS
     overridden = gang_variable_names(task.gang.launcher, gpu_count)

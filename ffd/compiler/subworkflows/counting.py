@@ -30,7 +30,10 @@ class _Silent(Diagnostics):
 
 
 def count_subworkflows(mapping: dict[str, Any], given: Given, place: Place, budget: Budget) -> None:
-    """Add each sub-workflow copy of a parsed workflow file to `budget`, which raises `LimitExceeded` at a limit."""
+    """Add each sub-workflow copy of a parsed workflow file to `budget`, which raises `LimitExceeded` at a limit.
+
+    `given` has the values of the file's parameters, and `place` locates the file among those of the submission.
+    """
     _count(mapping, given, place, budget, (place.file,), {})
 
 

@@ -2,7 +2,8 @@
 
 A fan-out over a sub-workflow makes one *copy* of it for each item.
 Each copy has its own run directory, so `$FFD_RUN_DIR/data.csv` is one file in the parent and another in each copy.
-Sub-workflows with only one copy share the parent's directory, so they can overwrite each other's files.
+Sub-workflows with only one copy, or with `share_run_dir: true`, share the parent's directory, so they can overwrite
+each other's files. `inlined` is the workflow after the tasks of all copies have been added to it.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def warn_of_overwritten_files(inlined: Spec, faults: Diagnostics) -> None:
         if name not in separate:
             for path, is_artifact in _whole_paths(task).items():
                 uses.setdefault(path, Counter())[owners.get(name, "")] += 2 if is_artifact else 1
-    for path, weights in uses.items():
+    for path, weights in uses.items():  # A weight of 2 or more means that the sub-workflow seems to write the file.
         if len(weights) > 1 and "" not in weights and min(weights.values()) > 1:
             first, second, *_ = weights
             if not any(need.task in (first, second) for name in (first, second) for need in tasks[name].needs):

@@ -7,7 +7,8 @@
     ${{ item * 2 }}                      params.trial_n__x, which differs by copy        when the list is known
     ${{ tasks.a.outputs.sizes[item] }}   tasks.a.outputs.sizes[params.trial_n___item]    by each task that reads it
 
-`workflow.copies.computed_copies` makes the copies.
+A `Child` is the compiled sub-workflow. Its `prefix` is `trial_n__` here, and its `later` has the expression for each
+parameter whose value is only known at run time. `workflow.copies.computed_copies` makes the copies.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def as_template(child: Child, task: Task, given: Given, checks: Iterable[tuple[P
             return variable
         name = "_" + variable.replace(".", "_")  # No declared name starts with an underscore.
         declared[name] = Param(name, "json")
-        arguments[name] = {"$cel": ["", variable, ""]}
+        arguments[name] = {"$cel": ["", variable, ""]}  # the compiled form of `${{ variable }}` in a `with` value
         return f"params.{child.prefix}{name}"
 
     later: dict[str, str] = {}

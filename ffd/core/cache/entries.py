@@ -4,7 +4,7 @@ A result is stored with the `cache.ttl` of the task that produced it. After that
 stays in the cache, because a task with a longer `ttl` can still use it, and a hit checks that the blobs exist.
 
 A result from before storage format 6 never expires. Its project is known only from the URIs of its stored artifacts.
-Without any, it counts as a result of its team's top-level project, whose roles cover all projects of the team.
+If it has none, it counts as a result of its team's top-level project, whose roles cover all projects of the team.
 """
 
 from __future__ import annotations

@@ -25,8 +25,8 @@ WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's n
 PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported
 WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
 RESULT_BYTES: Final = 96 << 10  # the most that reads may add to one cached result
-CACHE_SHARE: Final = 8  # The reads of one fan-out fill at most this fraction of the cache, so that its results fit.
-COMPLETE_ITEMS_COUNT: Final = 3  # The first items are exempt, and so cover the files that all items read.
+CACHE_SHARE: Final = 8  # The items of a fan-out divide 1/8 of the cache among their reads, so that their results fit.
+COMPLETE_ITEMS_COUNT: Final = 3  # The first items get a larger part, so that they record the files that all items read.
 
 
 def recording_of(dag: Dag, task: Task, launch: Launch) -> Recording | None:

@@ -1,8 +1,8 @@
 """Assign GPUs to replicas on a node that the scheduler has already chosen.
 
 Whole GPUs come from as few NUMA nodes as possible. By default, a fractional request goes to the fullest GPU on which it
-fits. MIG slices are assigned in index order. GPUs that other programs fill come last. These functions do not modify the
-node's free capacity.
+fits. MIG slices are assigned in index order. *Filled* GPUs, whose memory is in use by programs outside ffd, come last.
+These functions do not modify the node's free capacity.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def assign(
         slices = capacity.mig[request.mig_profile]
         size = request.mig_count
         return [Place(name, mig=tuple(slices[k * size : (k + 1) * size])) for k in range(replicas)]
-    return capacity.bare * replicas
+    return capacity.bare * replicas  # `bare` has one place without devices.
 
 
 def place_on(capacity: NodeCapacity | None, told: Place, request: Resources) -> Place:

@@ -73,6 +73,7 @@ def room(fit: PoolFit, existing: list[NodeCapacity], request: Resources) -> Frac
     unused_count, parts_count = 0, 0
     for member in existing:
         others = member.node.others
+        # `slots` counts the free slots and `others` the use outside ffd, so this means that ffd runs nothing there.
         if member.slots + others.slot_count == member.node.slot_count and not (others.gpu_count or member.is_closed):
             unused_count += 1
         else:

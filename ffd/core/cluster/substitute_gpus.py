@@ -4,7 +4,7 @@ A partition has three H100 nodes and one A100 node, so the *usual* model for `gp
 
     the job for an H100 has to wait        the runtime asks for any model instead
     that job starts on the A100 node       the node is a *substitute*, and has `SUBSTITUTE_LABEL`
-    an item fails there                    it uses no retry, and all items of the task now need the usual model
+    an item fails there                    that costs no retry, and all items of the task now need the usual model
 """
 
 from __future__ import annotations

@@ -26,7 +26,10 @@ _PYTHON_COMMAND: Final = re.compile(r"(?:exec )?\S*python[\d.]*['\"]? ([^|;&]*)"
 
 
 def exit_doubts(report: ReplicaExited, has_inputs: bool) -> Doubts:
-    """Return the report's own doubts, and those that follow from it. `has_inputs` is the field of its `Item`."""
+    """Return the report's own doubts, and those that follow from it.
+
+    `has_inputs` says whether the program has read its inputs through the SDK. One kind of doubt applies only then.
+    """
     doubts: Doubts = ()
     for doubt in report.doubts:
         if doubt.kind != ARTIFACT_IF_INPUTS_READ:
@@ -42,7 +45,11 @@ def exit_doubts(report: ReplicaExited, has_inputs: bool) -> Doubts:
 
 
 def crash_doubts(uncaught: tuple[str, str], spec: Task, hides_log: bool) -> Doubts:
-    """Return the doubt for `ReplicaExited.uncaught`, unless the exit code shows that the exception was handled."""
+    """Return a doubt about a crash at the end of the log, unless the task's exit code shows that it was handled.
+
+    `uncaught` is the main file of the program that crashed, or `KILLED` for a signal, and the error message. With
+    `hides_log`, the doubt does not quote that message.
+    """
     main_file, message = uncaught
     if main_file == KILLED and _KILLS.search(command_of(spec)):
         return ()

@@ -23,7 +23,10 @@ TOLERANCE_MS: Final = 2_000  # Kubernetes and Slurm give whole seconds, and any 
 
 
 def term_began(context: StepContext, report: reports.TermBegan) -> None:
-    """Note until when each active attempt is known to have run. It stays unconfirmed until a replica is found alive."""
+    """Note until when each active attempt is known to have run, as a new leader begins.
+
+    The attempt stays in `state.unconfirmed` until one of its replicas is found alive.
+    """
     for attempt_id, attempt, live in context.state.active_attempts():
         item = live.tasks[attempt_id.task].items[attempt_id.item]
         saved_at_ms = attempt.saves.last_at_ms if attempt.saves else 0

@@ -19,7 +19,7 @@ def outputs_reported(context: StepContext, report: reports.OutputsReported) -> N
 
     live, _, _, attempt = current
     spec = live.dag.tasks[report.attempt.task]
-    rank = (report.rank, report.process)
+    rank = (report.rank, report.process)  # If several processes set one output, the lowest rank's value wins.
     pairs = [pair for pair in report.outputs.items() if not is_set_by_lower_rank(spec, attempt, pair[0], rank)]
     outputs, errors = read_outputs(spec, pairs, attempt.outputs, context.state.limits, is_text=report.is_text)
     fatal = next((error for error in errors.values() if not error.is_warning), None)

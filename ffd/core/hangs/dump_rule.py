@@ -84,7 +84,10 @@ def _all_ranks(dumps: Mapping[int, ReplicaDumps], replicas: Sequence[int]) -> li
 
 
 def _have_joined(absent: list[_Rank], waiting: list[_Rank]) -> bool:
-    """Return whether a rank that does not wait has finished all that its group waits in, as after a broken link."""
+    """Return whether an `absent` rank has already finished the call in which its group waits.
+
+    That happens after a broken link, and the rank is then not the cause.
+    """
     latest: dict[str, int] = {}
     for each in waiting:
         latest[each.state.group] = max(each.state.number, latest.get(each.state.group, 0))

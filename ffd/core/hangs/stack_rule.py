@@ -1,7 +1,8 @@
 """Find the rank that a hung gang waits for (the *awaited* rank), from the Python stacks of one gang role.
 
 A rank *waits* if another replica has the same innermost frame, or if that frame is in PyTorch's communication code. If
-all other ranks are in one replica, that replica is awaited. Rank 0 counts only if it is the only such rank.
+the ranks that do not wait are all in one replica, that replica is awaited. Rank 0 is ignored, unless it is the only
+rank that does not wait. The *verdict* is a `Hang` that names the awaited rank for the user.
 
     replica 0   rank 0   train.py:40 in log       left out, because it often has a line of its own
                 rank 1   train.py:26 in step      waits
@@ -10,8 +11,8 @@ all other ranks are in one replica, that replica is awaited. Rank 0 counts only 
 
 A rank without a stack does not wait. So one replica that does not answer is awaited, and several give no verdict.
 
-On GPUs, another thread runs the backward pass, so the main thread looks the same whether that waits or is stuck. One
-replica in `backward` is then too little evidence to name another.
+On GPUs, another thread runs the backward pass, so the main thread looks the same whether that thread waits or is stuck.
+One replica in `backward` is then too little evidence to blame another.
 """
 
 from __future__ import annotations

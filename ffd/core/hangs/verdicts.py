@@ -61,7 +61,7 @@ def shown(text: str) -> str:
 
 
 def only_verdict(by_role: Sequence[Hang | None]) -> Hang | None:
-    """Return the verdict of a gang from those of its roles, or None if they compete. One that blames a node wins."""
+    """Return the roles' only verdict, or None if there is none or several. One that blames a node hides the others."""
     found = [hang for hang in by_role if hang is not None]
     best = [hang for hang in found if hang.node] or found
     return best[0] if len(best) == 1 else None

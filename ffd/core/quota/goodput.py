@@ -11,7 +11,7 @@ hid an attempt's end. For example:
     12:31  The next attempt gets its nodes.
 
 `accounting.lost_since_ms` decides how much of a failed attempt is lost. The totals are stored in the item's row, so
-their size does not depend on the number of attempts, and they need no event log.
+their size does not depend on the number of attempts, and they need no event log. `TimeTotals` describes the fields.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ PARTIAL: Final = TimeTotals(is_partial=True)
 
 
 def totals_of(item: Item) -> TimeTotals:
-    """Return an item's totals. An item that has changed state without getting any did so under an earlier version."""
+    """Return an item's totals. They are partial if it changed state under a release that kept no totals."""
     return item.times or (PARTIAL if item.since_at_ms else EMPTY)
 
 

@@ -80,7 +80,7 @@ def reusable_tasks(live: LiveWorkflow, command: Submit) -> set[str]:
             return False
         return is_same_code or cache.replaces_snapshot
 
-    running = {name: None for name, task in diff.dag.tasks.items() if not is_reused(task)}
+    running = {name: None for name, task in diff.dag.tasks.items() if not is_reused(task)}  # These run again.
     diff.dag.add_downstream(running)
     return diff.dag.tasks.keys() - running.keys()
 

@@ -1,4 +1,4 @@
-"""The computed lists over which a workflow's sub-workflows fan out."""
+"""The part of a workflow's row that lists the copies of each sub-workflow whose `foreach` list a task has computed."""
 
 from __future__ import annotations
 

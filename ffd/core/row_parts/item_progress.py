@@ -14,7 +14,10 @@ class Saves(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The progress of an item's ended attempts, and the stall that has followed (see `workflow.progress`)."""
+    """The progress of an item's ended attempts, and the *stall*, the time without progress that has followed.
+
+    Progress is a checkpoint, or a durably done value of a work queue. `workflow.progress` has the rules.
+    """
 
     trained_ms: int = 0  # the total run time that led to progress
     interval_ms: int = 0  # `Saves.interval_ms` of the last attempt with progress; 0 if no checkpoint was seen
@@ -88,17 +91,17 @@ class TimeTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An item's part in its task's work queue."""
+    """An item's part in its task's work queue. A *position* is a value's index in that queue."""
 
     call: str = ""  # identifies the active attempt's call of `ffd.work_queue`
     is_durable: bool = False  # its done values outlive a failed attempt
     current: int = -1  # the position of the value in progress
-    passed_count: int = 0  # this many of its first positions are done, current or interrupted
+    passed_count: int = 0  # of the positions that it owns, this many at the start are done, current or interrupted
     done_count: int = 0
     interrupted: tuple[int, ...] = ()  # the positions that failed or during which attempts ended, oldest first
     last_interrupted: int = -1  # `current` at the end of the previous attempt
     error: str = ""  # why the active attempt cannot succeed
-    has_other_values: bool = False  # its latest call was refused for that
+    has_other_values: bool = False  # its latest call was refused, because its values differ from the queue's
     inputs: dict[str, str] = {}  # the versions of its inputs from buckets, by path
     keeps_going: bool = False  # it takes another value after one has failed
     taken_at_ms: int = 0  # when it took `current`; 0 if a daemon of 0.7.0 handed that out

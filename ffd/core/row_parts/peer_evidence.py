@@ -1,4 +1,7 @@
-"""The part of an attempt's row that explains why a rank lost a peer (see `handlers.faults.peer_errors`)."""
+"""The part of an attempt's row that explains why a rank lost a peer (see `handlers.faults.peer_errors`).
+
+A *symptom* is an exception that only says that another process has failed, or that this one is being stopped.
+"""
 
 from __future__ import annotations
 

@@ -5,9 +5,9 @@
 Unlike a reservation's start time, the result is never unknown. A blocker that is overdue or has no estimate is expected
 to run for another quarter of its age. For example, a service that has run for eight hours should run for two more.
 
-Guests that the gang may stop are not blockers. Its other guests are, because one that overruns can keep it waiting for
-days. But they are not among the *original* blockers, by which ffd decides whether to admit another such guest.
-Otherwise one guest could justify the next, and the gang would starve.
+A guest that the gang may stop is no blocker. Any other guest is, because it can overrun and keep the gang waiting for
+days. The *original* blockers are those that are no guests and already ran when the gang became blocked. Only they can
+justify another guest that cannot be stopped. Otherwise one guest could justify the next, and the gang would starve.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Blockers(NamedTuple):
 
 
 def blockers_of(state: State, reservation: Reservation) -> tuple[Blockers, Blockers]:
-    """Summarize all blockers of a reservation, and those that were admitted by its `blocked_since_ms`."""
+    """Summarize all blockers of a reservation, and its original ones. `counts_on` lists the attempts that it awaits."""
     now_ms = state.now_ms
     guests = guests_of(state, reservation.shape) if reservation.shape is not None else {}
     every = Blockers(0, 0)

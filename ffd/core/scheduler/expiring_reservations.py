@@ -30,7 +30,8 @@ class ExpiringReservations:
     def move_for(self, candidate: Candidate, forecast: Callable[[Candidate], Reservation | None]) -> bool:
         """Replace the reservation of a waiting gang if its nodes end too early, and return whether it has moved.
 
-        A postponed reservation keeps its nodes. So does one for which `forecast` finds no others.
+        A reservation keeps its nodes if it has preempted for them or has been postponed (`late_nodes`), or if
+        `forecast` finds no others.
         """
         state = self._state
         shape = candidate.lane.kind.shape
@@ -49,7 +50,7 @@ class ExpiringReservations:
         return True
 
     def must_stay(self, reservation: Reservation, proposal: Proposal) -> bool:
-        """Return whether a gang starts on nodes that end too early for the gang that waits for `reservation`."""
+        """Return whether `reservation` must outlast the start of another gang of its shape, as at 13:00 above."""
         entry = self._first_gangs.get(proposal.lane.kind.shape)
         if entry is None or reservation.victims:
             return False

@@ -71,7 +71,8 @@ def _waits_with(state: State, host: AttemptId, shape: Shape) -> bool:
 def why_not_stoppable(state: State, rerun: Rerun, tenant: Tenant, usage: Amounts, *, has_cover: bool) -> str:
     """Return why a host may not stop a guest of `tenant` that uses `usage`, or "" if it may.
 
-    A stopped guest runs again, so it must expect that: its task declares a way to recover, or it borrows.
+    A stopped guest runs again, so its owner must expect that: the task declares a way to recover, or it uses quota that
+    another tenant could reclaim anyway.
     """
     if not stops_guests(state.policy):
         return "policy"

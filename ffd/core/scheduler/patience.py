@@ -5,7 +5,7 @@ The scheduling cycle asks `wait_until_ms` before it searches for victims, and `s
 A gang has two deadlines, both counted from when it became entitled to preempt:
 
     patience_ms          applies to every gang, before its search for victims
-    costly_patience_ms   applies after the search, as far as the victims' loss justifies it (`costly_deadline_ms`)
+    costly_patience_ms   applies after the search, if the victims would lose much more work (`costly_deadline_ms`)
 
 For example, a gang with 5 minutes of `patience_ms` left waits for nodes that should be free in 3 minutes, but not for
 nodes that should be free in 10.

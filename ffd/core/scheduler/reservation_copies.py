@@ -1,7 +1,7 @@
 """Copy a daemon's reservations into a simulation, because they are not stored with the rows.
 
 Without them, the simulation would forget how often each gang has been overtaken, and start the gangs in another order.
-Those of preemptions are left out: they last only for a grace period.
+The reservations of preemptions are left out, because they last only for a grace period.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ffd.core.state.apply import State
 
 
 class ReservationCopy(msgspec.Struct, frozen=True):
-    """The fields of a `Reservation`, with its encoded key in `ReadyQueue.shapes`."""
+    """The fields of a `Reservation`. `shape` is the encoded key of its resource request in `ReadyQueue.shapes`."""
 
     shape: bytes
     entry: tuple[int, ...]

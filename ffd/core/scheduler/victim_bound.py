@@ -36,7 +36,7 @@ def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> boo
         project = simulation.state.workflows[attempt.workflow].tenant
         if project not in borrowers:
             borrowers[project] = _borrower(simulation.tenant, project)
-        borrower = borrowers[project] if rule == LENT else None
+        borrower = borrowers[project] if rule == LENT else None  # Only the reclaim of lent quota has such a limit.
         on_nodes = by_node.setdefault(borrower, {})
         held = 0
         for rank, place in enumerate(places):

@@ -23,7 +23,8 @@ def awaited_run_changed(state: PersistentState, e: ev.AwaitedRunChanged, at_ms: 
 
 def wait_changed(state: PersistentState, e: ev.WaitChanged, at_ms: int) -> None:
     row = state.workflows[e.workflow].row
-    if row.after is None or row.after.workflow != e.runs[-1].workflow:  # The last run supplies files.
+    # The last run supplies files. If another user chooses it, the tasks lose the submitter's personal secrets.
+    if row.after is None or row.after.workflow != e.runs[-1].workflow:
         row.withholds_personal_secrets |= e.by != row.by
     _set_runs(state, e.workflow, e.runs, at_ms)
 

@@ -1,8 +1,10 @@
 """Apply the events of `checkpoint.each` and of `ffd rm --files`, for `state.apply`.
 
 With `checkpoint.each`, a task lists the checkpoints that it saves, and other tasks get an item for each of them. A
-checkpoint's `position` is its index in that list (see `workflow.checkpoints.kept`). Putting a row into one of the
-`_dirty_*` dictionaries marks it to be written in the next commit.
+checkpoint's `position` is its index in that list (see `workflow.checkpoints.kept`). It is *superseded* if training went
+back to an earlier step, and *released* once ffd need not keep its files.
+
+Putting a row into one of the `_dirty_*` dictionaries marks it to be written in the next commit.
 """
 
 from __future__ import annotations

@@ -37,8 +37,8 @@ def end_retried_doubts(live: LiveWorkflow, e: ev.WorkflowReopened) -> None:
     """End the doubts about the tasks that a manual retry removes, or runs again without keeping any result."""
     if not live.row.doubts:
         return
-    is_new_submission = bool(e.mended or e.code)
-    restarted = {*e.waiting, *e.continued}
+    is_new_submission = bool(e.mended or e.code)  # The retry has an updated file or new code.
+    restarted = {*e.waiting, *e.continued}  # the tasks that start over, and those of `--continue`
     remaining = []
     for doubt in live.row.doubts:
         task = live.tasks.get(doubt.task)

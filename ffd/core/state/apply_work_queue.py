@@ -44,7 +44,7 @@ def value_taken(state: PersistentState, e: ev.ValueTaken, at_ms: int) -> None:
         owners.add(e.attempt.item)
         state._dirty_tasks.update(owners.rows(e.attempt.workflow, e.attempt.task, e.position))
 
-    if e.is_tracked:
+    if e.is_tracked:  # The events of 0.7.0 did not record progress.
         assert item.live is not None
         _record_progress(item.live, worker, e.position, at_ms)
         worker = replace(worker, taken_at_ms=at_ms, label="")

@@ -25,7 +25,10 @@ from ffd.core.state.apply import State
 
 
 def active_usage(state: State, since_at_ms: int, now_ms: int) -> Iterator[tuple[Account, Totals]]:
-    """Yield what the active attempts have used and waited for since `since_at_ms`. They have lost nothing yet."""
+    """Yield the GPU time that each active attempt has held and waited for since `since_at_ms`.
+
+    An `Account` is (project, user, GPU model). The totals of lost time are 0, because these attempts have not failed.
+    """
     for attempt, running, live in state.active_attempts():
         held_from_ms = max(running.admitted_at_ms, since_at_ms)
         times = live.tasks[attempt.task].items[attempt.item].times

@@ -61,7 +61,7 @@ def _can_advance(live: LiveWorkflow, task: LiveTask) -> bool:
         return live.copy_slots().blocked(live.dag.limited.get(vertex.spec.name, ())) is None
     if task.row.state != "waiting":
         return False
-    if not task.unmet:
+    if not task.unmet:  # All its dependencies are satisfied.
         return True
     if vertex.awaits_all_needs:
         return not task.unfinished_needs

@@ -80,7 +80,7 @@ def failure_warning(row: Workflow, item: Item, now_ms: int) -> Attention | None:
     due_at_ms = progress.failed_at_ms
     if item.ran_ms >= PROGRESS_MS:
         due_at_ms = min(due_at_ms + progress.interval_ms, item.since_at_ms)
-    if row.suspensions:
+    if row.suspensions:  # The 30 minutes start again when the run is resumed.
         due_at_ms = max(due_at_ms, row.suspensions[-1])
     if now_ms - due_at_ms < STALL_MS:
         return None

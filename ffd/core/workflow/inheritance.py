@@ -11,7 +11,7 @@ from ffd.core.spec import Spec, Task
 
 
 def inheritance_of(task: Task, inherits_terminal: bool) -> Inheritance:
-    """Return the variables that a task inherits. `inherits_terminal` is the field of its run.
+    """Return the variables that a task inherits. `inherits_terminal` says whether its run has the submitter's.
 
     A cache key cannot see inherited variables, so a cached task gets only those that should not change its result.
     """

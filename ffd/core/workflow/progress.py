@@ -79,7 +79,10 @@ def progress_after(
 
 
 def _short_since_ms(item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> int:
-    """Return `Progress.short_since_ms` after an attempt. One that used all of its `timeout` counts as long."""
+    """Return when the program first failed since its last long attempt, or 0, including the attempt that ends now.
+
+    An attempt is *long* if it worked for `LONG_ATTEMPT_MS`, or used all of its `timeout`.
+    """
     is_long = 0 < attempt.running_at_ms <= attempt.worked_until_ms(now_ms) - LONG_ATTEMPT_MS
     since_ms = (item.last_progress or NO_PROGRESS).short_since_ms
     if is_long or cause.reason in RUN_TIME_LIMITS:

@@ -15,7 +15,10 @@ from ffd.core.workflow.live import LiveTask
 
 
 def with_skip(task: LiveTask, floor: int, survivors: tuple[int, ...] | None) -> tuple[Skip, ...]:
-    """Return the task's skips, including the one up to `floor` unless that is 0."""
+    """Return the task's skips, plus one up to the attempt number `floor`, unless that is 0 or already recorded.
+
+    `survivors` are the items that keep their checkpoint directory, or None for all.
+    """
     skips = task.row.skips
     if not floor or (skips and skips[-1].floor == floor):
         return skips

@@ -25,7 +25,7 @@ def inventory_reported(context: StepContext, report: reports.InventoryReported) 
 
 
 def _as_stored(context: StepContext, reported: Node) -> Node:
-    """Return the reported node, in which each known problem keeps its start time and its override."""
+    """Return the reported node, in which each known problem keeps its start time and any operator's override."""
     return node_problems.continued(reported, _known_problems(context, reported.name), context.now_ms)
 
 

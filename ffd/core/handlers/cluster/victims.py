@@ -34,11 +34,12 @@ def is_last_failure(state: State, failure: Failure) -> bool:
 
 
 def may_run_again(state: State, failure: Failure) -> bool:
-    """Return whether an item runs again if the hardware of `failure`, its last one, is in quarantine."""
+    """Return whether an item would run again if the hardware of `failure`, its last one, were in quarantine."""
     workflow, name, number = failure.item
     live = state.workflows[workflow]
     task = live.tasks[name]
     spec = task.vertex.spec
+    # Nothing reruns once the run is aborted or its main tasks are over, or in a task that reads checkpoints.
     if live.row.verdict or live.row.finalizing or task.row.state != "open" or task.vertex.producer:
         return False
     if failure.kind != "error" or not spec.is_fanout or not is_retryable(spec, Cause("gpu-error")):

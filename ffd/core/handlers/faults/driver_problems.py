@@ -36,6 +36,7 @@ def warn_running_attempts(context: StepContext, event: ev.NodeProblemStarted) ->
 
 
 def is_cuda_failure_overridden(state: State, running: Attempt) -> bool:
+    """Return whether the attempt has GPUs that an operator has returned to service despite a driver problem."""
     return any(problem.is_overridden for place in running.places for problem in _problems_at(state, place))
 
 

@@ -26,7 +26,7 @@ from ffd.core.model import Attempt, AttemptId, Cause, Hang, Item
 from ffd.core.row_parts.rank_states import ReplicaDumps
 from ffd.core.spec import Gang
 
-ONLY_IN_DUMPS: Final = ("mismatch", "all-joined")  # the verdicts that stacks cannot show
+ONLY_IN_DUMPS: Final = ("mismatch", "all-joined")  # kinds of verdicts that stacks cannot show; see `dump_rule`
 NO_DUMPS: Final = ReplicaDumps(0, ())  # It agrees with no other replica's report, so it prevents a verdict.
 
 
@@ -72,6 +72,7 @@ def _verdict(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Hang | N
     elif cause.kind == "error" and attempt.dumps and not has_crashed(cause.tail):
         hang = _dump_verdict(cause, gang, attempt)
 
+    # `item.awaited` has the verdicts on earlier attempts. If one replica hangs on two nodes in a row, blame neither.
     if hang is not None and hang.node and item.awaited:
         node, replica = item.awaited[-1]
         has_just_hung = item.cause is not None and item.cause.awaited_node == node

@@ -2,7 +2,8 @@
 
 `early_errors` passes each such error to `count_error`, which adds it to the cluster's *streak* of errors in a row.
 During an outage, `pace_outages` gives each user one start, or *turn*, every five minutes (`take_turn`), so that the
-queue does not fail all at once. `review_outage` ends the outage when a task works again. For example:
+queue does not fail all at once. `review_outage` ends the outage when a task works again, and with it the *rests* that
+keep work off the suspected hardware. For example:
 
     10:00  The storage fails.
     10:02  Three users have had three early errors each, on three hosts.   The *outage* begins.
@@ -29,7 +30,11 @@ QUIET_MS: Final = 900_000  # The cluster's streak ends after this long without a
 def count_error(
     context: StepContext, row: Workflow, item: ItemKey | None, attempt: Attempt, host: str, ran_ms: int
 ) -> None:
-    """Add an early error to the cluster's streak, and decide whether that is an outage."""
+    """Add an early error to the cluster's streak, and decide whether that is an outage.
+
+    An outage needs errors on several hosts, repeated errors of several users, and waiting work. The errors must far
+    outnumber the active attempts, and none of those may show that tasks still work.
+    """
     state = context.state
     streaks = state.streaks
     if streaks.cluster is not None and _is_quiet(context, streaks.cluster):
@@ -82,7 +87,10 @@ def end_streak(context: StepContext, proof: Attempt | None) -> None:
 
 
 def take_turn(context: StepContext, admitted: Proposal) -> None:
-    """Record that a run has started or preempted out of turn. Its user must now wait if starts are paced."""
+    """Record that a gang has been allowed to start or to preempt. If starts are paced, its user must now wait.
+
+    A gang that recovers from a failure and a `finally` task do not use up a turn.
+    """
     state = context.state
     workflow = admitted.attempt.workflow
     state.streaks.probes = [other for other in state.streaks.probes if other != workflow]

@@ -1,4 +1,4 @@
-"""Add a replica that could not be killed to its run's row (see `workflow.checkpoints.stuck_replicas`)."""
+"""Record a *stuck* replica, which could not be killed, in its run's row (see `workflow.checkpoints.stuck_replicas`)."""
 
 from __future__ import annotations
 

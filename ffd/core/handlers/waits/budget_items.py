@@ -82,7 +82,11 @@ def _warning_for(tenant: Tenant) -> str:
 
 
 def _update_warning(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, warning: str) -> None:
-    """Set or clear an item's warning. Only a run's first item announces it, so that a sweep does not flood a sink."""
+    """Set or clear an item's warning.
+
+    Only the first item of a run announces it with `AttentionNeeded`, so that a sweep does not flood a sink. The others
+    get the same text through `BudgetWarningShared`.
+    """
     old = item.attention_of("budget")
     if not warning or not live.tasks[attempt.task].vertex_of(attempt.item).request.has_gpus:
         if old is not None:

@@ -4,14 +4,14 @@ A *rest* keeps new work off hardware with a *streak* of early errors, which is *
 *Pacing* slows all starts during an outage (see `faults.early_errors` and `faults.outages`). `review_delays` records how
 long each run has waited for either, and `timers` extends the run's limits by `excused_ms`.
 
-A rest ends early once it has delayed a run by half of either, or by a tenth of `timeout` if its streak is not proven.
-ffd cannot know whether the run could spare even that time, so the delay does not count toward these limits. Neither
-does a wait for pacing.
+A rest ends early once it has delayed a run by half of its `timeout.queue` or `timeout`. If the streak is not proven, a
+tenth of `timeout` is enough. ffd cannot know whether the run could spare even that time, so the delay does not count
+toward these limits. Neither does a wait for pacing.
 
 A restart of the daemon forgets the delay, which then counts toward the limits again.
 
     10:00  A run with `timeout.queue: 10m` would fit on a GPU that rests until 10:16.
-    10:05  The rest ends, and the GPU has no other while the run waits.
+    10:05  The rest ends early. The GPU gets no new rest while the run waits.
     10:15  The run times out, if it is still queued.
 """
 
@@ -59,7 +59,10 @@ def _waits_since_ms(live: LiveWorkflow, entry: Entry) -> int:
 
 
 def review_delays(context: StepContext) -> int:
-    """Record the delays since the last review, and end the rests that have caused enough. Return when the next will."""
+    """Record the delays since the last review, and end the rests that have delayed a run for too long.
+
+    Return the time at which the next rest will have done so.
+    """
     state = context.state
     streaks = state.streaks
     for delays in (streaks.rest_delays, streaks.pacing_delays):
@@ -68,7 +71,7 @@ def review_delays(context: StepContext) -> int:
 
     limited = [live for live in state.workflows.values() if live.dag.has_wait_limit]
     lanes = dict.fromkeys([lane for live in limited for lane in live.lanes if lane.count])
-    in_the_way: dict[Shape, list[Device]] = {}
+    in_the_way: dict[Shape, list[Device]] = {}  # by resource request, the resting devices that would let it fit
     # Only the batch system knows whether a queued job could start on a host that it excludes, so assume that it could.
     excluded: list[Device] = [(node, (NO_GPU,)) for node in nodes_of_resting_hosts(state)]
     for lane in lanes:

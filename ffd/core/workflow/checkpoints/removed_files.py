@@ -69,7 +69,7 @@ def items_without_files(live: LiveWorkflow, name: str) -> list[int]:
 
 
 def check_files_remain(live: LiveWorkflow, dag: Dag, again: Container[str], reset: Container[str]) -> None:
-    """Raise `Refusal` if a retry would run a task that follows one whose files were deleted, without that one.
+    """Raise `Refusal` if a retry would run a task although an upstream task's files are deleted and not made again.
 
     `dag` is the retry's graph, `again` has the tasks that it runs, and `reset` those that it runs in full. A task that
     accepts the doubt `removed_files` may run.

@@ -43,7 +43,7 @@ def check_continued_tasks(live: LiveWorkflow, command: Retry, old: Inputs, new: 
 def check_not_reset(live: LiveWorkflow, command: Retry, plan: RetryPlan) -> None:
     """Raise `Refusal` if the plan would restart one of `command.continue_tasks` from the beginning."""
     for name in command.continue_tasks:
-        if name in plan.waiting:
+        if name in plan.waiting:  # These tasks start over.
             rerun = plan.names()
             upstream = [need.task for need in live.dag.tasks[name].needs if need.task in rerun]
             reason = "other tasks that run again require it to start over"

@@ -47,7 +47,7 @@ def is_reusable(outputs: Mapping[str, Any], warnings: Mapping[str, str] | None, 
 
 
 def may_be_directory(path: str) -> bool:
-    """Guess from a declared path whether items could share it. Those that would write one file must not all start."""
+    """Guess from its suffix whether a declared path is a directory, which items may share, and not a single file."""
     suffix = posixpath.splitext(path)[1]
     return suffix in DIRECTORY_SUFFIXES or not suffix[1:2].isalpha()
 

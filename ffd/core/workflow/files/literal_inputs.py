@@ -3,8 +3,9 @@
     train:    {run: "fit > m.bin", artifacts: {model: {path: m.bin}}}
     publish:  {needs: [train], run: "upload m.bin"}
 
-A literal path does not say whether the task reads the file or changes it. The file is therefore verified only if no
-task downstream of the producer can have changed it: in the first attempt of the only process that runs next.
+The *producer* is the task that declares the artifact. A literal path does not say whether a task reads the file or
+changes it, so the file is verified only if nothing can have changed it since the producer ended. That requires a first
+attempt, a single item with one replica, and no other dependent of the producer that could run earlier.
 """
 
 from __future__ import annotations

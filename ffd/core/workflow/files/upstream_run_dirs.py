@@ -37,6 +37,9 @@ def upstream_run_dirs(dag: Dag, launch: Launch) -> dict[str, tuple[str, ...]]:
 def other_run_dirs(dag: Dag, task: str, texts: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """Return the directories to warn `task` of, or none if it is in a later copy of a sweep.
 
+    Each key is a directory, or a pattern such as `trial_[0-9]*`. For a directory above the task's own, the value has
+    patterns for the copies' directories inside it.
+
     A directory that the task's `texts` name, as in `$FFD_RUN_DIR/trial_*/` or `$FFD_RUN_DIR/..`, is left out.
     """
     own = run_subdir(dag, task)
@@ -45,14 +48,14 @@ def other_run_dirs(dag: Dag, task: str, texts: Iterable[str]) -> dict[str, tuple
     mentioned = _MENTION.findall("\n".join(texts))
     found: dict[str, tuple[str, ...]] = {}
     for directory in sorted(_directories_of_needs(dag, task) - {own}):
-        if not directory or own.startswith(f"{directory}/"):
+        if not directory or own.startswith(f"{directory}/"):  # above the task's own directory
             if ".." not in mentioned:
                 found[directory] = _copies_in(dag, directory)
-        elif not own or directory.startswith(f"{own}/"):
+        elif not own or directory.startswith(f"{own}/"):  # below it
             child = _INDEX.sub("_", directory.removeprefix(own).lstrip("/").partition("/")[0])
             if not any(name == child or (child.endswith("_") and name.startswith(child)) for name in mentioned):
                 found[f"{own}/{_INDEX.sub(_ANY_INDEX, directory.removeprefix(own).lstrip('/'))}".lstrip("/")] = ()
-        elif ".." not in mentioned:
+        elif ".." not in mentioned:  # beside it
             found[_INDEX.sub(_ANY_INDEX, directory)] = ()
     return dict(list(found.items())[:MAX_DIRECTORIES_COUNT])
 

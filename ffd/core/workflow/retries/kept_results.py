@@ -36,7 +36,7 @@ def review_kept_results(
     live: LiveWorkflow, command: Retry, diff: SpecDiff, plan: RetryPlan, outdated: Collection[str]
 ) -> KeptResults:
     """Review the results that `plan` keeps. `outdated` has the tasks whose `cache.files` changed."""
-    discarded = {*plan.waiting, *diff.continued, *diff.gone}
+    discarded = {*plan.waiting, *diff.continued, *diff.gone}  # the tasks that start over, continue or are removed
     rerun_scripts = {path for name in plan.names() for path in command.edited_scripts.get(name, ())}
     text = "a retry kept this result although its `cache.files` had changed"
     doubts = [new_doubt("kept_result", text, name) for name in outdated]

@@ -5,6 +5,9 @@
 If `train` runs again or the definition of `infer` changes, a retry resets `infer` like any task, and its queue with it.
 Other changes, such as new code, normally leave a task's successful items in place. A queue starts over then too, since
 its values form one result. `Retry.keep_checkpoints` keeps them instead, with a doubt.
+
+`outdated_queues` finds these `changes`, and the next three functions word a retry's warnings and doubts about them. In
+the retry's `plan`, the `waiting` tasks start over, and the `partly` tasks rerun only their unsuccessful items.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ class AttemptLog:
     def __init__(self) -> None:
         self.tasks: defaultdict[str, TaskAttempts] = defaultdict(TaskAttempts)
         self.versions: list[Version] = []
-        self.gap = "its first events are no longer stored"
+        self.gap = "its first events are no longer stored"  # until `note` sees the submission
 
     def note(self, entries: list[StoryEntry]) -> None:
         for event in (event for entry in entries for event in entry.events):

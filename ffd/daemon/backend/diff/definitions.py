@@ -97,7 +97,10 @@ def _is_command(run: RunFacts) -> bool:
 
 
 def _as_written(task: Task, requests: dict[str, str]) -> Task:
-    """Give a task its `python` field back. `requests` has that field for each resolver, and "" for other tasks."""
+    """Give a task its `python` field back, which the compiler has moved to a *resolver*, a task that it adds.
+
+    `requests` has that field for each resolver, and "" for other tasks.
+    """
 
     def restore(role: Task) -> Task:
         env = without_entries(role.env, "image_id", "python_lock")

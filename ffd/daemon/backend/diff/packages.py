@@ -68,7 +68,7 @@ def differing_locks(report: Report, a: RunFacts, b: RunFacts) -> dict[LockPair, 
 
 
 def parse_lock(data: bytes) -> Lock:
-    """Parse a lock file. Raise `ValueError` if it is not one, or has the format of version 0.2."""
+    """Parse a lock file. Raise `ValueError` if it is not one, or has the format of ffd 0.2."""
     text = data.decode()
     if not pylock.is_pylock(text):
         raise ValueError("not a pylock.toml")

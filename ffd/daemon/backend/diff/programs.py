@@ -44,7 +44,10 @@ def _compare_images(report: Report, task: str, a: Program, b: Program) -> None:
 
 
 def _compare_input(report: Report, task: str, path: str, a: Input, b: Input, runs: dict[str, str]) -> None:
-    """Compare stored files by their content, and objects in buckets by their URIs. `runs` has the origins of some."""
+    """Compare stored files by their content, and objects in buckets by their URIs.
+
+    `runs` names the run that each `run:` input came from, by URI. An input's `gap` says why some URIs are unknown.
+    """
     if gap := a.gap or b.gap:
         report.cannot_compare("input", path, gap, task)
     is_own_output = a.is_own_output and b.is_own_output
