@@ -28,3 +28,12 @@ def test_no_part_of_a_secret_is_shown_and_a_checkpoint_stays_whole(name, part):
 
 def test_a_metrics_name_hides_a_secret_that_contains_another():
     assert mask_names({f"loss/{SECRETS['LONG']}": 1}) == {"loss/***": 1}
+
+
+def test_a_checkpoint_hides_all_of_a_secret_that_contains_another(monkeypatch):
+    url = "postgres://admin1:hunter2pass@db/x"
+    for name, value in {"FFD_SECRET_NAMES": "DB_USER,DB_URL", "DB_USER": "admin1", "DB_URL": url}.items():
+        monkeypatch.setenv(name, value)
+    stored = json.loads(hide_secrets(json.dumps({"url": url})))
+    assert stored == {"url": "***SECRET:DB_URL***"}
+    assert restore_secrets(stored) == {"url": url}

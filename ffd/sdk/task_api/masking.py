@@ -78,7 +78,7 @@ def mask_for_display(text: str) -> str:
 
 def hide_secrets(text: str) -> str:
     """Replace the task's secrets in the strings of the JSON `text` with placeholders such as `***SECRET:KEY***`."""
-    for name, value in _secrets().items():
+    for name, value in sorted(_secrets().items(), key=lambda entry: -len(entry[1])):  # A secret may contain another.
         text = _replace_in_strings(text, value, f"***SECRET:{name}***")
     return text
 
