@@ -1,7 +1,10 @@
 """Recognize the environment variables that hold a credential (a *key*), so that ffd treats their values as secrets.
 
-`ffd run --env HF_TOKEN` writes `secrets: {HF_TOKEN: "@submitter"}`, and sends the value beside the file. No stored
-secret, secret file or Kubernetes Secret can have that name.
+`ffd run --env HF_TOKEN` writes `secrets: {HF_TOKEN: "@submitter"}` in the workflow file, and sends the value
+separately. No stored secret, secret file or Kubernetes Secret can be named `@submitter`.
+
+A compiled task names each secret by a *reference* of the form SECRET/FIELD, such as `wandb/api-key`. For the example
+above, the reference is `@submitter/HF_TOKEN`.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ MIN_AMBIGUOUS_KEY_CHARS: Final = 16  # `SORT_KEY=timestamp` and `EOS_TOKEN=<|end
 _KEY_NAME: Final = re.compile(  # Group 1 has the endings that always mean a credential.
     r"(?:(API[_-]?KEY|SECRET|PASSWORD|PASSWD|PASSPHRASE)|TOKEN|KEY|_PAT|_PASS)[_-]?\d{0,3}\Z", re.IGNORECASE
 )
-# The value of a uv variable identifies a Python environment, so two submitters' values must not share one name.
+# Variables such as UV_INDEX_URL are excluded, because their values identify a Python environment. As keys, different
+# submitters' values would all become `@submitter/UV_INDEX_URL`, and their environments would look the same.
 _ADDRESS_NAME: Final = re.compile(r"(?!UV_).*(?:URL|URI|DSN|PROXY|ENDPOINT)", re.IGNORECASE)
 _URL_PASSWORD: Final = re.compile(r"://[^\s/:]*:([^\s/]+)@")  # as in `_portable.masker`, which the core cannot import
 
@@ -28,7 +32,7 @@ def is_key_name(name: str) -> bool:
 
 
 def can_hold_key(name: str) -> bool:
-    """Return whether a variable of this name is a key with some value, as HF_TOKEN and DATABASE_URL are."""
+    """Return whether a variable of this name can be a key, depending on its value, as HF_TOKEN and DATABASE_URL can."""
     return is_key_name(name) or _ADDRESS_NAME.fullmatch(name) is not None
 
 
@@ -48,11 +52,11 @@ def url_passwords(text: str) -> list[str]:
 
 
 def submitter_reference(name: str) -> str:
-    """Return the NAME/KEY with which a compiled task refers to the submitter's key `name`."""
+    """Return the reference to the submitter's variable `name`, such as `@submitter/HF_TOKEN`."""
     return f"{SUBMITTER}/{name}"
 
 
 def submitter_keys(references: Iterable[str]) -> set[str]:
-    """Return the names of the submitter's keys among some NAME/KEY references."""
+    """Return the variable's name from each reference that starts with `@submitter/`."""
     prefix = submitter_reference("")
     return {reference.removeprefix(prefix) for reference in references if reference.startswith(prefix)}

@@ -51,7 +51,7 @@ class TakenValue(msgspec.Struct, frozen=True):
         stop_reason: Why the attempt should stop, or "".
         interrupted: The position during which the item's previous attempt ended, or -1.
         error: Why the attempt cannot succeed, or "".
-        revision: Always 1. The tasks of 0.11.0 refuse a lower value.
+        revision: The daemon always sets this to 1, because the tasks of 0.11.0 refuse a lower value.
     """
 
     position: int = -1

@@ -1,4 +1,10 @@
-"""Pass lists of checkpoint IDs from one attempt to the next, in small files beside the links."""
+"""Pass lists of checkpoint IDs from one attempt of a task with `checkpoint.each` to the next, in small files.
+
+The files are in the directory of the hard links that protect the checkpoints from deletion (`links`):
+
+    PRESENT   the checkpoints that were last seen on disk, and those that were rolled back (`rollbacks`)
+    ORDER     the order in which to evict checkpoints if space runs short (`space`)
+"""
 
 from __future__ import annotations
 

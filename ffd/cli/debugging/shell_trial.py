@@ -1,7 +1,10 @@
 """Run one command in a new shell and end the shell, for `ffd shell -- COMMAND`.
 
-The code calls this a *trial*, which is unrelated to the trials of a sweep. However this command ends, it cancels the
-shell. If it cannot, the shell ends itself (see `ffd.protocol.trial`).
+The code calls this a *trial*, which is unrelated to the trials of a sweep. The *shell* is a workflow with one task,
+which holds resources and waits. COMMAND runs inside that task, as with `ffd exec`.
+
+The client then cancels the shell, also after an error or a signal. If the client cannot, the shell ends itself (see
+`ffd.protocol.trial`).
 """
 
 from __future__ import annotations
@@ -35,7 +38,10 @@ READY_TRIES_COUNT = 80
 
 
 def confirm_shared_places(session: Session, shared: SharedPlaces, yes: bool) -> None:
-    """Name the places that the shell shares with the task. A shared checkpoint needs the user's consent."""
+    """List the storage, such as volumes, that the shell shares with the task that it reproduces (`shared.ref`).
+
+    If they share the checkpoint directory, ask for the user's consent, and raise `Refusal` without it.
+    """
     places = shared.places
     if shared.checkpoint:
         places = (f"the checkpoint {shared.checkpoint}", *places)

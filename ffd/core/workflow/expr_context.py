@@ -60,16 +60,16 @@ def _too_long_error(sources: tuple[str, ...]) -> ExprError:
 
 
 def _depends_on_item(text: Template) -> bool:
-    """Return whether the template uses `item` or `matrix`, whose values differ between the instances of a fan-out."""
+    """Return whether the template uses `item` or `matrix`, whose values differ between the items of a fan-out."""
     names = (name for source in text.expressions for name in references(source))
     return any(name.startswith(("item", "matrix")) for name in names)
 
 
 class ExprContext(Mapping[str, Any]):
-    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one task instance.
+    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one item of a task.
 
-    `index` selects the instance within a fan-out. Use -1 for `when` and `foreach`, which are evaluated before any
-    instance exists. Variables that currently have no value are absent from the mapping.
+    `index` selects the item within a fan-out. Use -1 for `when` and `foreach`, which are evaluated before any
+    item exists. Variables that currently have no value are absent from the mapping.
     """
 
     def __init__(self, live: LiveWorkflow, task: Task, index: int = -1, meter: Meter | None = None) -> None:
@@ -77,8 +77,9 @@ class ExprContext(Mapping[str, Any]):
         self._task = task
         self._index = index
         self._meter = meter
+        # CEL loses the order of dict keys. It is restored only for Python workflows, whose functions can see it.
         self.key_order = KeyOrder() if live.dag.spec.is_python else None
-        self.keeps_values = live.dag.spec.keeps_values
+        self.keeps_values = live.dag.spec.keeps_values  # False for runs from before 0.12.0, which quote differently
         self._rendered_chars = 0
         self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
         self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`
@@ -141,7 +142,11 @@ class ExprContext(Mapping[str, Any]):
             raise ExprError(f"{message}: pass large data as an artifact", field="rendered_chars")
 
     def env_pieces(self, env: dict[str, str]) -> dict[str, tuple[str, ...]]:
-        """Tell apart written and substituted text in the evaluated variables `env`. See `effects.split_variables`."""
+        """Split the evaluated variables `env` into alternating pieces of the file's own text and of substituted values.
+
+        For example, `$HOME/${{ params.x }}` gives `("$HOME/", "US$total", "")` if x is `US$total`. Later, `$NAME` is
+        expanded only in the file's own text (`effects.split_variables`). Omit variables that need no such distinction.
+        """
         pieces: dict[str, tuple[str, ...]] = {}
         for name, value in env.items():
             if "$" not in value:
@@ -157,7 +162,7 @@ class ExprContext(Mapping[str, Any]):
     def files(self, shared: dict[str, str]) -> dict[str, str]:
         """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
 
-        Files can be large, so content that is the same for all instances of a fan-out is rendered only once. `shared`
+        Files can be large, so content that is the same for all items of a fan-out is rendered only once. `shared`
         caches that content, keyed by the path as written in the workflow file.
         """
         contents: dict[str, str] = {}
@@ -207,7 +212,7 @@ class ExprContext(Mapping[str, Any]):
         if attribute == "state":
             return task_state(self._live, name)
         if attribute == "attempts":
-            if task.row.skips:
+            if task.row.skips:  # Attempt numbers jump after the database is restored, so count the ones in use.
                 return max(
                     (len(attempt_numbers(task, n, 1, each.number)) for n, each in enumerate(task.items)), default=0
                 )
@@ -235,7 +240,7 @@ class ExprContext(Mapping[str, Any]):
             raise NoValue(f"{name} has no copies, because its list was not computed")
         values = _require_values(self._copy_results(name, key))
         copies = self._live.dag.copies.get(name)
-        if copies and not copies[0].label:
+        if copies and not copies[0].label:  # Only the copies of a fan-out have labels.
             return values[0]
         return values
 
@@ -348,6 +353,7 @@ def _known_results(live: LiveWorkflow, name: str) -> dict[str, list[Any]]:
     """Return the result cache of the sub-workflow `name`, as {result name: one value per copy}. The caller fills it.
 
     Results can change until the sub-workflow has succeeded. Before that, return a new empty dict to cache nothing.
+    Despite its name, `live.upstream_artifacts` holds several caches, including this one.
     """
     join = live.tasks[name]
     if join.row.state != "succeeded":
@@ -388,14 +394,15 @@ def late_params(live: LiveWorkflow, name: str) -> dict[str, Any]:
 
 
 def output_value(live: LiveWorkflow, name: str, output: str) -> Any:
-    """Return one output of a successful task. For a fan-out, return a list with one value per instance.
+    """Return one output of a successful task. For a fan-out, return a list with one value per item.
 
-    Raise `KeyError` if the task did not succeed or if any instance did not set the output.
+    Raise `KeyError` if the task did not succeed or if any item did not set the output.
     """
     task = live.tasks[name]
     if task.row.state != "succeeded":
         raise KeyError(output)
     items = task.items
+    # Omit a checkpoint reader's items whose outputs could make a later task choose a deleted checkpoint.
     if hidden := hidden_items(live, task):
         items = [item for number, item in enumerate(items) if number not in hidden]
     values = [(item.outputs or {})[output] for item in items if item.state != "skipped"]
@@ -494,12 +501,12 @@ def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
 
 
 def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
-    """Evaluate a task's fan-out, and return (`foreach` values, number of task instances).
+    """Evaluate a task's fan-out, and return (`foreach` values, number of items).
 
-    The values are None unless `foreach` is an expression. Raise `ExprError` if the task has too many instances.
+    The values are None unless `foreach` is an expression. Raise `ExprError` if the task has too many items.
 
     Args:
-        room: The number of instances that each daemon limit still allows, keyed by limit name.
+        room: The number of items that each daemon limit still allows, keyed by limit name.
         meter: The counter that tracks the cost of evaluating expressions.
     """
     foreach: list[Any] | None = None

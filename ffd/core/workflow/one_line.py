@@ -26,7 +26,10 @@ def is_one_line(spec: Spec) -> bool:
 
 
 def has_no_file(spec: Spec) -> bool:
-    """Return whether a workflow came straight from a command line. A file from `--print` has no description."""
+    """Return whether a workflow came straight from a command line, and not from a file that `--print` wrote.
+
+    Both have the same form, but the CLI generates a `description` only for a job that it submits directly.
+    """
     return bool(spec.description) and is_one_line(spec)
 
 
@@ -39,13 +42,19 @@ def stores_its_directory(spec: Spec, launch: Launch) -> bool:
 
 
 def regex_outputs(pattern: str) -> list[str]:
-    """Return the outputs that a single job gets from `--regex`: one for each metric whose name can be an output's."""
+    """Return the outputs that a one-line job without a sweep gets from the named groups of its `--regex` pattern.
+
+    For example, `(?P<step>...) (?P<Loss>...)` gives `["loss"]`. Skip a name that is not valid for an output.
+    """
     names = [name.lower() for name in re.findall(r"\(\?P<([A-Za-z][A-Za-z0-9_]{0,62})>", pattern) if name != "step"]
     return [name for name in names if name != ONE_LINE_ARTIFACT]
 
 
 def restart_hint(spec: Spec) -> str:
-    """Say how to send edits. `--with FILE` sends the graph and the code together, but a one-line job has no file."""
+    """Return the warning that `ffd restart` reuses the submitted code, with advice on how to send edited code.
+
+    Edited code is sent together with a workflow file, by `--with FILE`. A one-line job must first be saved as a file.
+    """
     text = "the task runs the same code as before; to send your edits, "
     if has_no_file(spec):
         return text + "save the job with `ffd run --print ... > job.yaml`, and use --with job.yaml"

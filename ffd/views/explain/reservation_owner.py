@@ -2,6 +2,10 @@
 
 A preemption is recorded as a reservation of the item's *lane*, which is a group of similar items in the queue. It may
 therefore be for another item of that lane.
+
+A lane has several such reservations if its gangs preempt at the same time (`scheduler.parallel_preemption`). The first
+reservation is attributed to the gang that is now first in the lane, even if it was made for another gang. Each further
+reservation is attributed to the gang for which it was made (`Reservation.entry`).
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from ffd.views.explain.examination import Examination
 def own_preemption(exam: Examination) -> Reservation | None:
     """Return the item's reservation if other gangs are being preempted to make room for the item, or else None."""
     own: list[Reservation] = [found for found in exam.state.reservations.values() if found.lane is exam.lane]
-    for found in own:  # The first reservation goes to the first gang in the lane, and the others to their owners.
+    for found in own:
         owner = reserved_for(exam.state, found, exam.shape) if found is own[0] else found.entry
         if owner is not None and item_key(owner) == item_key(exam.entry):
             return found

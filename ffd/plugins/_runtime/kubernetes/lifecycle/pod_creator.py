@@ -2,7 +2,8 @@
 
 `PodCreator.create` takes these steps, and can be repeated after an error:
 
-1. Plan the pods' device claims (`claims.requests`).
+1. Plan the pods' *claims*: the ResourceClaims that request devices through Kubernetes' Dynamic Resource Allocation, or
+   DRA (`claims.requests`). They are unrelated to the scheduler's claims.
 2. For a gang, check that it is its turn to use the namespace's ResourceQuota (`capacity.resource_quota`).
 3. If the gang needs its own Service or a ConfigMap of its hosts, create the pod that *owns* them, and then those
    objects (`gang_services`, `host_maps`).
@@ -10,6 +11,8 @@
 
 To *withdraw* a gang is to delete its unstarted pods without reporting their end, so that they can be created again. A
 *tombstone* never runs, and only occupies the replica's pod name.
+
+`object_repair` calls the `restore_*` methods periodically, in case someone has deleted an object that pods need.
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ class Tracker(NamedTuple):
 
     Attributes:
         replicas_of: Returns the replicas of an attempt that have a pod, by rank.
-        on_pod: Records a pod, as an event of the watch does.
+        on_pod: Records a pod, as an event of the Kubernetes watch does. The second argument is whether the pod exists.
         drop: Stops tracking a replica.
         report: Sends a report to the core.
     """
@@ -260,7 +263,8 @@ class PodCreator:
     async def _withdraw(self, attempt: AttemptId) -> bool:
         """Delete the pods of an incomplete gang without reporting their end, so that they can be created again.
 
-        Return False, and delete nothing, if a pod may have started or is being stopped.
+        Return False, and delete nothing, if a pod may have started or is being stopped. A pod cannot have started while
+        it has no node and is *held*, which means that it waits for the rest of its gang or for a queue.
         """
         replicas = list(self._tracker.replicas_of(attempt).values())
         if any(
@@ -312,7 +316,8 @@ class PodCreator:
             raise Refused(409, "AlreadyExists", message, "fail task")
         if key[1] not in self._tracker.replicas_of(key[0]):  # The watch may have delivered a newer version already.
             self._tracker.on_pod(created, True)
-        # A task's pod is large, and its status changes often. The removal of a gate clears the fields anyway.
+        # Clearing `managedFields` makes the many status updates of a task's large pod cheaper. If the pod has a
+        # scheduling gate, the patch that removes the gate clears them anyway.
         if created.spec.init_containers and not created.spec.scheduling_gates:
             await self._pods.clear_managed_fields(created)
 
