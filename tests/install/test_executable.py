@@ -295,6 +295,7 @@ def test_the_machines_ca_certificates_are_trusted(bare: Machine, tmp_path: Path,
 
 def test_tasks_get_the_same_environment_as_from_a_pip_installation(host: Machine) -> None:
     (host.directory / "lib").mkdir()
+    (host.directory / "lib/own.py").touch()  # Both runs have source files, so both get the hook for edited ones.
     host.env |= {"PYTHONPATH": f"{host.directory}/lib", "LD_LIBRARY_PATH": "/opt/cuda/lib"}
     tasks = {
         "command": {"command": ["env"]},
