@@ -14,6 +14,7 @@ from support.slurm.slurm_faults import (
     check_failing_workers,
     check_faults,
     check_site_rules,
+    check_slow_signals,
     check_suspension,
 )
 from support.slurm.slurm_training import check_training
@@ -22,6 +23,7 @@ SEED = int(os.environ.get("SLURM_FAULTS_SEED", "1"))
 SCENARIOS = {
     "a_worker_without_a_task_or_a_daemon_ends_its_allocation": check_dead_daemon,
     "a_signal_to_the_guard_alone_reaches_the_tasks": check_cgroup_signals,
+    "a_task_that_exits_before_its_worker_is_signalled_is_preempted": check_slow_signals,
     "only_a_long_suspension_requeues_a_task": check_suspension,
     "jobs_follow_the_sites_limits_and_drains": check_site_rules,
     "the_pool_pauses_when_workers_keep_failing": check_failing_workers,

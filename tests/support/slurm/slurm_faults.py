@@ -11,6 +11,7 @@ import fcntl
 import os
 import random
 import signal
+import subprocess
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -258,6 +259,38 @@ def check_cgroup_signals():
         assert user.wait("notice") == "succeeded"
         assert user.causes("notice") == {("t", 0): ["preempted", ""]}
         assert check_marks(user) == {"t.0.1.0": ["started", "saved"], "t.0.2.0": ["started", "finished"]}
+
+
+def check_slow_signals():
+    """Check that tasks are preempted, whatever their exit code, if slurmstepd stalls after each signal."""
+    tasks = {
+        "killed": {"run": PROLOGUE + WAIT},
+        "polite": {"run": f"{PROLOGUE}trap 'echo saved >&9; exit 0' TERM\n{WAIT.splitlines()[0]} || :"},
+    }
+    with slurm_user(settings("main")) as user:
+        user.start_daemon()
+        with closed_gate(user):
+            user.submit({"name": "slow", "defaults": {"retry": NO_RETRY, "resources": SMALL}, "tasks": tasks})
+            until(lambda: len(waiting_replicas(user)) == len(tasks), "the tasks")
+            guard_pids = {replica.guard_pid for replica in waiting_replicas(user)}
+            stepd_pids = {each.parent_pid for each in user.cluster.processes() if each.pid in guard_pids}
+            with stalled_after_each_signal(stepd_pids):
+                user.cluster.run("scancel", "--signal=TERM", *user.jobs().values())  # without a SIGCONT before it
+                until(lambda: len(user.causes("slow")) == len(tasks), "the end of the attempts")
+        assert user.wait("slow") == "succeeded"
+        assert user.causes("slow") == {(name, 0): ["preempted", ""] for name in tasks}
+
+
+@contextmanager
+def stalled_after_each_signal(pids):
+    """Delay these processes by two seconds after each `kill`, as a busy node can."""
+    command = ["strace", "-f", "-o", os.devnull, "-e", "trace=kill", "-e", "inject=kill:delay_exit=2s"]
+    with subprocess.Popen([*command, *(f"--attach={pid}" for pid in pids)], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert all(b"attached" in tracer.stderr.readline() for _ in pids)
+            yield
+        finally:
+            tracer.terminate()
 
 
 def check_suspension():
