@@ -11,7 +11,9 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.e2e.releases import ROOT, for_live_upgrades, install, unpack_release
+from support.e2e.installations import METHODS, UV_TOOL, Installation
+from support.e2e.releases import NEWEST, ROOT, for_live_upgrades, install, unpack_release
+from support.e2e.stored_work import StoredWork
 from support.e2e.upgrade_scenario import Scenario
 from support.servers.slurm import SYSTEM_PATH, UID
 from support.slurm.slurm_faults import SMALL, settings
@@ -43,6 +45,14 @@ def block_a_placed_task(user: User) -> None:
     task |= {"files": {"config": "second\n"}, "secrets": {"TOKEN": "hub/token"}}
     user.submit({"name": "placed", "tasks": {"a": task}})
     until(lambda: "config" in user.ffd("why", "placed"), "the conflict")
+
+
+def queue_a_job(user: User) -> None:
+    """Submit the workflow `queued`, whose job waits for the GPUs of the job `other`."""
+    user.cluster.run("sbatch", "--job-name=other", "--nodes=4", "--gres=gpu:8", "--mem=100M", "--wrap=sleep 900")
+    until(lambda: user.cluster.run("squeue", "-h", "--name=other", "--states=RUNNING").stdout, "the other job")
+    user.submit({"name": "queued", "tasks": {"a": {"call": "os:getpid", "resources": {**SMALL, "gpus": 1}}}})
+    until(lambda: user.jobs("--states=PENDING"), "a queued job")
 
 
 def with_other_paths(directory: Path) -> Path:
@@ -80,6 +90,41 @@ def test_jobs_do_not_depend_on_the_paths_of_the_installation(tmp_path: Path) -> 
     upgrade_under_jobs(with_other_paths(tmp_path / "old"), OTHER_VERSION)
 
 
+@pytest.mark.full
+@pytest.mark.safety
+@pytest.mark.server
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("method", METHODS)
+def test_a_real_installation_moves_to_this_python(method: str) -> None:
+    with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
+        installation = Installation(user.home, method)
+        user.cluster.run("mkdir", "-p", ".local/share")  # for the user's own files; root makes the installation
+        installation.install_release(NEWEST)
+        user.env["PATH"] = installation.path
+        user.start_daemon()
+        scenario = Scenario("upgrade", partial(user.cluster.command, "ffd", env=user.env), user.home)
+        work = StoredWork(scenario, user.home / "stored")
+        scenario.start(NEWEST, resources=SMALL)
+        work.store(resources=SMALL)
+        queue_a_job(user)
+        [queued_token] = user.jobs("--states=PENDING")
+        user.kill_daemon()  # a daemon that stops cancels the jobs that have been queued only briefly
+
+        installation.upgrade()
+        user.env["PATH"] = installation.path
+        user.start_daemon()
+        user.cluster.run("scancel", "--name=other")
+        assert user.wait("queued") == "succeeded"
+        assert user.causes("queued") == {("a", 0): [""]}
+        has_kept_place = queued_token in user.ffd("events", "queued")  # A node's name ends with its job's token.
+        assert has_kept_place == (method == UV_TOOL)
+        scenario.check_copy()
+        scenario.check_exec_and_stack()
+        scenario.finish()
+        work.check()
+        user.wait_until_nothing_is_left()
+
+
 def upgrade_under_jobs(old: Path, version: str) -> None:
     """Replace the sources `old` with this version, under a running job and a queued one."""
     with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
@@ -88,10 +133,7 @@ def upgrade_under_jobs(old: Path, version: str) -> None:
         scenario = Scenario("upgrade", partial(user.cluster.command, "ffd", env=user.env), user.home)
         scenario.start(version, resources=SMALL)
         block_a_placed_task(user)
-        user.cluster.run("sbatch", "--job-name=other", "--nodes=4", "--gres=gpu:8", "--mem=100M", "--wrap=sleep 900")
-        until(lambda: user.cluster.run("squeue", "-h", "--name=other", "--states=RUNNING").stdout, "the other job")
-        user.submit({"name": "queued", "tasks": {"a": {"call": "os:getpid", "resources": {**SMALL, "gpus": 1}}}})
-        until(lambda: user.jobs("--states=PENDING"), "a queued job")
+        queue_a_job(user)
         user.kill_daemon()  # a daemon that stops cancels the jobs that have been queued only briefly
         jobs_count = user.jobs_count()
 

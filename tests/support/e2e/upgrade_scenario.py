@@ -57,9 +57,19 @@ class Scenario:
         self._old_version = ""
 
     def ffd(self, *arguments: str, stdin: str = "", succeeds: bool = True) -> str:
+        done = self._run(arguments, stdin, succeeds)
+        return done.stdout + done.stderr
+
+    def output(self, *arguments: str) -> str:
+        return self._run(arguments, "", True).stdout
+
+    def succeeds(self, *arguments: str) -> bool:
+        return not subprocess.run(self._command(*arguments), input="", capture_output=True, timeout=240).returncode
+
+    def _run(self, arguments: tuple[str, ...], stdin: str, succeeds: bool) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(self._command(*arguments), input=stdin, capture_output=True, text=True, timeout=240)
         assert (done.returncode == 0) == succeeds, (arguments, done.stdout, done.stderr)
-        return done.stdout + done.stderr
+        return done
 
     def start(self, old_version: str, **defaults: object) -> None:
         """Submit the workflow to the old daemon, and wait until its first tasks run."""
