@@ -103,6 +103,25 @@ def test_a_wrong_path_leaves_the_other_artifacts_under_their_names(
     assert sorted(os.listdir("got")) == [str(rank) for rank in range(replicas)]
 
 
+SHARDS = """mkdir -p "out/a b/$FFD_RANK" logs; echo $FFD_RANK | tee out/config "out/a b/$FFD_RANK/w" out/.$FFD_RANK
+    ln -s config out/link-$FFD_RANK; [ $FFD_RANK != 0 ] || rm out/old; [ $FFD_RANK != 2 ] || echo last > logs/last"""
+
+
+def test_an_artifact_in_private_directories_has_the_files_of_all_ranks(daemon: RealDaemon) -> None:
+    Path("out").mkdir()
+    Path("out/old").write_text("in the snapshot")
+    make = {"run": SHARDS, "gang": 3, "artifacts": {"out": {"path": "out"}, "last": {"path": "logs/last"}}}
+    run = succeed(daemon, {"make": make}, code=".")
+    out = Path(run["make"].outputs["out"]["uri"])
+    files = {str(path.relative_to(out)): path.read_text().strip() for path in out.rglob("*") if path.is_file()}
+    expected = {"config": "0"}
+    for rank in "012":
+        expected |= {f"a b/{rank}/w": rank, f".{rank}": rank, f"link-{rank}": "0"}
+    assert files == expected
+    assert Path(run["make"].outputs["last"]["uri"]).read_text() == "last\n"
+    assert not run.doubts and not list(out.parents[1].rglob("*.copies"))
+
+
 def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path) -> None:
     (tmp_path / "pod/out").mkdir(parents=True)
     (tmp_path / "pod/out/model").write_text("w")

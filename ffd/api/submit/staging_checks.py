@@ -17,7 +17,7 @@ from ffd.api.engine import Engine
 from ffd.api.submit.local_files import local_files
 from ffd.compiler.staging import LOCAL_SCHEME
 from ffd.core.packed_env import artifact_locations, has_inputs, input_uris
-from ffd.core.roles import LED_LAUNCHERS, all_role_tasks
+from ffd.core.roles import all_role_tasks
 from ffd.core.spec import RUN_SCHEME, STORED_SCHEME, Spec, Task, Template
 from ffd.core.spec_rules.locations import STORED_URI
 from ffd.errors import Refusal
@@ -104,7 +104,7 @@ def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
 
 
 def _path_warning(task: Task, capabilities: Capabilities, has_code: bool) -> str:
-    """Warn about an artifact that is not stored and has a relative path, if its files would be deleted or split up."""
+    """Warn about an artifact that is not stored and has a relative path, if its files would be deleted."""
     workdir = task.workdir.parts[0] or "/" if isinstance(task.workdir, Template) else task.workdir
     for name in filter(task.is_file_artifact, task.outputs) if not workdir.startswith("/") else ():
         path = artifact_locations(task.env)[name]
@@ -115,11 +115,6 @@ def _path_warning(task: Task, capabilities: Capabilities, has_code: bool) -> str
             return (
                 f"task {task.name} will fail, because its artifact {name} would be deleted with the pod; "
                 "add `store: true` to the artifact, or use a `path` on a volume"
-            )
-        if is_private and task.gang.replicas > 1 and task.gang.launcher not in LED_LAUNCHERS:
-            return (
-                f"the artifact {name} of task {task.name} will have only the files of rank 0, because each replica "
-                "has its own directory; add `store: true` to collect the files of all replicas"
             )
     return ""
 

@@ -9,8 +9,8 @@ assembles the script from the shell functions in `artifact_shell` and `artifact_
     FFD_ARTIFACT_model=52000 4f1c... /data/out/model.bin  appended to $FFD_OUTPUT (see `ffd._portable.report_lines`)
 
 The wrapper runs with the task, so even large files put no load on the daemon. It works on any system or image that has
-a shell. In a gang, rank 0 registers the artifacts once all ranks have finished. A directory's checksum is the output of
-this command, run inside the directory:
+a shell. In a gang, rank 0 registers the artifacts once all ranks have finished, and has merged their private copies
+(see rank_copies.sh). A directory's checksum is the output of this command, run inside the directory:
 
     find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum
 """
@@ -38,6 +38,7 @@ MAX_CHECKED_INPUTS = 1_000  # Input artifacts verified per attempt. They are pas
 _MAX_NOTES = 10  # Changed inputs that are named in the log.
 RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
 
+_RANK_COPIES = load_shell(__file__, "rank_copies.sh")
 _RUN_AND_GO_ON = load_shell(__file__, "run_and_go_on.sh")
 
 
@@ -50,6 +51,8 @@ class WrapperOptions(msgspec.Struct, frozen=True):
         fingerprint: The shell command that prints the fingerprint of the artifact at "$1".
         ranks: The number of replicas that must finish before rank 0 registers the artifacts.
         gang_dir: A directory for this attempt alone, which all of its replicas can access.
+        private_root: The directory that contains the private directories of the replicas other than rank 0, if their
+            files outlive them. Their copies of an artifact are then merged into rank 0's.
         watches_inputs: Whether to report the inputs that change while the program runs.
         sharing_group: See `Launch.sharing_group`.
         items_dir: A directory in which the workflow's items keep their records. If empty, it is among the `records`.
@@ -65,6 +68,7 @@ class WrapperOptions(msgspec.Struct, frozen=True):
     fingerprint: str = FINGERPRINT_BY_STAT
     ranks: int = 1
     gang_dir: str = ""
+    private_root: str = ""
     watches_inputs: bool = False
     sharing_group: str = ""
     items_dir: str = ""
@@ -211,10 +215,18 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     run = '"$@" || exit; await_filters' if files else '"$@" || exit'
     # In a gang, each rank marks its start and end with a file in `gang_dir`. `ffd_w` is set if it can write there.
     waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
+    merged = files if waits and options.private_root else []
+    offers = shlex.quote(f"{options.gang_dir}.copies")
+    lines += [_RANK_COPIES.strip()] if merged else []
     if waits:
+        finish = [run]  # what the other ranks do
+        for name in merged:
+            arguments = f'"${artifact_variable(name)}" {shlex.quote(options.private_root)} {offers}/"${rank}"/{name}'
+            finish.append(f"offer_copy {name} {arguments} || exit")
+        finish.append(f'true >{gang_dir}/"${rank}.done"')
         lines += [
             f'{{ mkdir -p {gang_dir} && true >{gang_dir}/"${rank}.started"; }} 2>/dev/null && ffd_w=1 || ffd_w=',
-            f'[ "${rank}" = 0 ] || [ -z "$ffd_w" ] || {{ {run}; true >{gang_dir}/"${rank}.done"; exit; }}',
+            f'[ "${rank}" = 0 ] || [ -z "$ffd_w" ] || {{ {"; ".join(finish)}; exit; }}',
         ]
     lines.append(f'[ "${rank}" = 0 ] || exec "$@"')
     # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
@@ -231,9 +243,18 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
         )
         lines.append(f'ffd_watcher_{name}=$(watch_leftovers {name} "${artifact_variable(name)}" "$ffd_left_{name}")')
         lines.append(f'ffd_files_{name}=$(dated_files "${artifact_variable(name)}")')
+    for name in merged:
+        initial = f"{offers}/{name}.initial"
+        lines.append(
+            f'[ -z "$ffd_w" ] || {{ mkdir -p {offers} && list_initial "${artifact_variable(name)}" >{initial}; }}'
+        )
     lines.append(run)
     if waits:
         lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
+    for name in merged:
+        arguments = f'"${artifact_variable(name)}" {offers} {options.ranks} {offers}/{name}.initial'
+        lines.append(f"merge_copies {name} {arguments} || exit")
+    lines += [f"rm -rf {offers}"] if merged else []
     # After the run, register each artifact, and check it for files that earlier runs left.
     for name, each in directories.items():  # Files that were put back count as untouched.
         untouched = f'ffd_old_{name}=$(prepare "${artifact_variable(name)}")'
