@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -78,6 +79,7 @@ def test_an_id_token_without_userinfo_works_and_the_login_says_why_it_has_no_gro
     with daemon(**ID_TOKEN) as address:
         messages = ffd("login", "--browser").stderr
         assert "your token has no groups" in messages and "`userinfo`" in messages
+        time.sleep(1)  # Within the same second, the provider would issue the same ID token again.
         assert TokenSource(address).renew(LoginFile(address).read().token)
         assert (whoami()["name"], whoami()["groups"]) == ("sso:member", [])
 
