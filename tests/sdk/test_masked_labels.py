@@ -23,7 +23,25 @@ def secrets(request, monkeypatch):
 def test_no_part_of_a_secret_is_shown_and_a_checkpoint_stays_whole(name, part):
     value = {"url": f"get {part} now"}
     assert json.loads(mask_for_display(json.dumps(value))) == {"url": f"get ***SECRET:{name}*** now"}
-    assert restore_secrets(json.loads(hide_secrets(json.dumps(value)))) == value
+    stored = hide_secrets(json.dumps(value))
+    assert "madeup" not in stored and "hunter" not in stored
+    assert restore_secrets(json.loads(stored)) == value
+    assert mask_names({f"loss/{part}": 1}) == {"loss/***": 1}
+
+
+def test_ordinary_lines_of_a_secret_stay_in_other_text(monkeypatch):
+    monkeypatch.setenv("URLS", "[default]\nregion = eu\nresearch\n")
+    value = {"path": "/data/research/x", "note": "the [default] has region = eu"}
+    assert json.loads(hide_secrets(json.dumps(value))) == value
+    assert mask_names({"research/loss": 1}) == {"research/loss": 1}
+    assert json.loads(hide_secrets('["research", "region = eu"]')) == ["***SECRET:URLS:3***", "***SECRET:URLS:2***"]
+
+
+def test_a_secret_is_not_found_in_the_placeholder_of_another(monkeypatch):
+    monkeypatch.setenv("SHORT", "SECRET")
+    value = {"key": SECRETS["LONG"]}
+    stored = json.loads(hide_secrets(json.dumps(value)))
+    assert stored == {"key": "***SECRET:LONG***"} and restore_secrets(stored) == value
 
 
 def test_a_metrics_name_hides_a_secret_that_contains_another():

@@ -10,6 +10,7 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
@@ -62,32 +63,65 @@ def _has_number(text: str, secret: str) -> bool:
 
 
 def mask_names(metrics: Mapping[str, object]) -> Mapping[str, object]:
-    """Replace the task's secrets in the names of progress metrics."""
-    for secret in sorted(_secrets().values(), key=len, reverse=True) if metrics else ():
-        metrics = {name.replace(secret, "***"): value for name, value in metrics.items()}
-    return metrics
+    """Replace the task's secrets and their lines in the names of progress metrics."""
+    secrets = _secrets()
+    if not secrets:
+        return metrics
+    pattern = _pattern(tuple(secrets.values()))
+    return {pattern.sub("***", name): value for name, value in metrics.items()}
 
 
 def mask_for_display(text: str) -> str:
     """Replace the task's secrets and their lines in the strings of the JSON `text`. This cannot be undone."""
     names = _secrets_and_lines()
-    for part in sorted(names, key=len, reverse=True):  # A secret may contain another.
-        text = _replace_in_strings(text, part, f"***SECRET:{names[part]}***")
-    return text
+    if not names:
+        return text
+    pattern = re.compile("|".join(map(re.escape, sorted(names, key=len, reverse=True))))  # One may contain another.
+    return _replace_in_strings(text, pattern, {part: f"***SECRET:{name}***" for part, name in names.items()})
 
 
 def hide_secrets(text: str) -> str:
-    """Replace the task's secrets in the strings of the JSON `text` with placeholders such as `***SECRET:KEY***`."""
-    for name, value in sorted(_secrets().items(), key=lambda entry: -len(entry[1])):  # A secret may contain another.
-        text = _replace_in_strings(text, value, f"***SECRET:{name}***")
-    return text
+    """Replace the task's secrets and their lines in the strings of the JSON `text` with their placeholders."""
+    secrets = _secrets()
+    if not secrets:
+        return text
+    placeholders = {part: placeholder for placeholder, part in _placeholders(secrets).items()}
+    return _replace_in_strings(text, _pattern(tuple(secrets.values())), placeholders)
 
 
 def restore_secrets(value: dict[str, Any] | None) -> dict[str, Any] | None:
     """Undo `hide_secrets` in a decoded checkpoint."""
-    for name, secret in _secrets().items():
-        value = json.loads(_replace_in_strings(json.dumps(value), f"***SECRET:{name}***", secret))
+    if parts := _placeholders(_secrets()):
+        pattern = re.compile("|".join(map(re.escape, parts)))
+        value = json.loads(_replace_in_strings(json.dumps(value), pattern, parts))
     return value
+
+
+def _placeholders(secrets: Mapping[str, str]) -> dict[str, str]:
+    """Map each placeholder to its text: `***SECRET:KEY:2***` to line 2 of KEY, and `***SECRET:KEY***` to all of it."""
+    lines = {
+        f"***SECRET:{name}:{number}***": line.strip()
+        for name, secret in secrets.items()
+        for number, line in enumerate(secret.splitlines(), start=1)
+    }
+    return lines | {f"***SECRET:{name}***": secret for name, secret in secrets.items()}
+
+
+@lru_cache(maxsize=1)
+def _pattern(secrets: tuple[str, ...]) -> re.Pattern[str]:
+    """Compile a pattern for the secrets, and for the lines of them that `mask_output` would find."""
+    lines = {line.strip() for secret in secrets for line in secret.splitlines()}
+    choices = []
+    for part in sorted(lines.union(secrets), key=len, reverse=True):  # A secret may contain another.
+        if len(part) < MIN_SECRET_CHARS:
+            continue
+        if part not in secrets and re.fullmatch(_GENERIC_LINE, part):
+            choices.append(rf"\A{re.escape(part)}\Z")
+        elif part not in secrets and re.fullmatch(ORDINARY_WORD, part):
+            choices.append(WHOLE_WORD % part)
+        else:
+            choices.append(re.escape(part))
+    return re.compile("|".join(choices))
 
 
 def _secrets() -> dict[str, str]:
@@ -105,9 +139,11 @@ def _secrets_and_lines() -> dict[str, str]:
     return {line: name for line, name in lines.items() if len(line) >= MIN_SECRET_CHARS} | whole
 
 
-def _replace_in_strings(text: str, old: str, new: str) -> str:
+def _replace_in_strings(text: str, pattern: re.Pattern[str], replacements: Mapping[str, str]) -> str:
+    """Replace each match in the strings of the JSON `text`. One pass ensures that no replacement is searched again."""
+
     def replace(match: re.Match[str]) -> str:
-        string = json.loads(match[0])
-        return json.dumps(string.replace(old, new)) if old in string else match[0]
+        string, count = pattern.subn(lambda found: replacements[found[0]], json.loads(match[0]))
+        return json.dumps(string) if count else match[0]
 
     return re.sub(_JSON_STRING, replace, text)
