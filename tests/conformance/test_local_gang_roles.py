@@ -74,8 +74,11 @@ def test_ports_stay_reserved_until_they_are_released(tmp_path: Path, monkeypatch
     assert not list((tmp_path / "ports").iterdir())
 
 
-def test_a_port_that_another_program_uses_is_not_assigned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(Unstartable):
+@pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+def test_a_port_that_another_program_uses_is_not_assigned(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, family: int, host: str
+) -> None:
+    with socket.create_server((host, 0), family=family) as server, pytest.raises(Unstartable):
         port = server.getsockname()[1]
         monkeypatch.setattr(reserved_ports, "PORTS", range(port, port + 1))
         ReservedPorts(str(tmp_path)).assign(A, 1)

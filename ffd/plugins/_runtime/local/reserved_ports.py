@@ -72,9 +72,13 @@ class ReservedPorts:
 
 
 def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
+    """Return whether no socket has the port, on any IPv4 or IPv6 address."""
+    has_ipv6 = socket.has_dualstack_ipv6()
+    with socket.socket(socket.AF_INET6 if has_ipv6 else socket.AF_INET) as probe:
+        if has_ipv6:
+            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, False)
         try:
-            probe.bind(("", port))  # This fails if the port is in use on any address. The socket never listens.
+            probe.bind(("", port))  # The socket never listens.
         except OSError:
             return False
     return True
