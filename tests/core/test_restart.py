@@ -225,14 +225,15 @@ def test_only_an_approver_changes_approved_work_or_removes_a_gate():
 
 
 @pytest.mark.safety
-def test_approval_covers_the_params_that_a_waiting_task_can_read_through_the_sdk():
+@pytest.mark.parametrize(("old", "new"), [("staging", "production"), ([1], [True])])
+def test_approval_covers_the_params_that_a_waiting_task_can_read_through_the_sdk(old, new):
     spec = pipeline(
-        {"params": {"lr": 1, "data": "a", "target": "staging"}},
+        {"params": {"lr": 1, "data": "a", "target": old}},
         review={"run": "review", "approve": ["group:leads"]},
         evaluate={"needs": ["train", "review"]},
     )
     cluster = started(spec, during=[Approve(workflow=1, task="review", groups=("leads",))])
-    assert restart(cluster, spec=spec, given={"target": "production"}).code == "forbidden"
+    assert restart(cluster, spec=spec, given={"target": new}).code == "forbidden"
     assert isinstance(restart(cluster, spec=spec), Restarted)
 
 

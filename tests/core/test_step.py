@@ -297,6 +297,14 @@ def test_invalid_sdk_output_warns_without_failing_task() -> None:
     assert set(ended.warnings or ()) == {"y", "z"}, "a valid x must clear the warning about the invalid x"
 
 
+@pytest.mark.parametrize(("old", "new"), [(1, True), (False, 0), (1, 1.0), ({"a": [0]}, {"a": [False]}), (0.0, -0.0)])
+def test_an_output_is_replaced_by_an_equal_value_of_another_type(old: object, new: object) -> None:
+    state = started(task("a", outputs={"x": "json"}))
+    decision = step(state, [rp.OutputsReported(attempt("a"), {"x": value}) for value in (old, new, new)], 2)
+    assert kinds(decision.events) == ["OutputsSet"] * 2
+    assert repr(state.workflows[1].tasks["a"].items[0].live.outputs) == repr({"x": new})
+
+
 def test_one_replicas_start_is_stored() -> None:
     state = started(task("a", gang=Gang(2)), count=2)
     decision = step(state, [rp.ReplicaStarted(attempt("a"), 1)], 2)

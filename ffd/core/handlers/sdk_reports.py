@@ -7,6 +7,7 @@ from ffd.core import reports
 from ffd.core.handlers.report_handlers import warnings_of_outputs
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.workflow.outputs import FIRST_RANK, is_set_by_lower_rank, read_outputs, size_bytes
+from ffd.core.workflow.same_work import is_same_value
 from ffd.errors import Refusal
 
 
@@ -30,7 +31,9 @@ def outputs_reported(context: StepContext, report: reports.OutputsReported) -> N
     warnings = warnings_of_outputs(errors)
     old_outputs = attempt.outputs
     old_warnings = attempt.warnings or {}
-    has_new_output = any(name not in old_outputs or old_outputs[name] != value for name, value in outputs.items())
+    has_new_output = any(
+        name not in old_outputs or not is_same_value(old_outputs[name], value) for name, value in outputs.items()
+    )
     has_new_warning = any(old_warnings.get(name) != text for name, text in warnings.items())
     old_ranks = attempt.output_ranks or {}
     has_new_rank = any(old_ranks.get(name, FIRST_RANK) != rank for name, _ in pairs)

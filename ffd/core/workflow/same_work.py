@@ -69,6 +69,11 @@ class Inputs(NamedTuple):
     file_digests: Mapping[str, str]
 
 
+def is_same_value(a: Any, b: Any) -> bool:
+    """Return whether two JSON values are the same to a task. Unlike `==`, this tells 1 from 1.0 and `true`."""
+    return encode(a) == encode(b)
+
+
 def param_value(inputs: Inputs, name: str) -> Any:
     """Return the value of a param, or None if there is no such param.
 
@@ -128,6 +133,11 @@ def visible_params(dag: Dag, params: Mapping[str, Any], name: str) -> Mapping[st
         return params
     prefix = copies[-1].template_prefix or copies[-1].prefix
     return {param.removeprefix(prefix): value for param, value in params.items() if param.startswith(prefix)}
+
+
+def sees_same_params(name: str, live: LiveWorkflow, dag: Dag, params: Mapping[str, Any]) -> bool:
+    """Return whether `ffd.params()` gives a task the same values after an update to `dag` and `params`."""
+    return is_same_value(visible_params(live.dag, live.row.params, name), visible_params(dag, params, name))
 
 
 def stable_name(dag: Dag, name: str) -> str:

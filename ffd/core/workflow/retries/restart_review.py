@@ -39,7 +39,7 @@ from ffd.core.workflow.same_work import (
     has_same_items,
     has_same_work,
     param_value,
-    visible_params,
+    sees_same_params,
     without_file_versions,
 )
 from ffd.errors import Refusal
@@ -120,9 +120,7 @@ def _outdated_gates(live: LiveWorkflow, diff: SpecDiff, *, is_new_code: bool) ->
         name
         for name, task in live.tasks.items()
         if task.row.state != "succeeded"
-        if is_new_code
-        or name in diff.changed
-        or visible_params(live.dag, live.row.params, name) != visible_params(diff.dag, diff.params, name)
+        if is_new_code or name in diff.changed or not sees_same_params(name, live, diff.dag, diff.params)
     ]
     rows = {name: live.tasks[name].row for name in affected_gates(diff.dag, changed)}
     return [name for name, row in rows.items() if row.asked_at_ms >= 0 and row.state not in RETRYABLE_STATES]

@@ -48,7 +48,8 @@ from ffd.core.workflow.same_work import (
     has_same_checkpoint_path,
     has_same_files,
     has_same_items,
-    visible_params,
+    is_same_value,
+    sees_same_params,
 )
 from ffd.core.workflow.work_queue.outdated import (
     continuation_warnings,
@@ -216,14 +217,14 @@ def _gates_with_new_params(live: LiveWorkflow, diff: SpecDiff, command: Retry) -
 
     A task that has not run may read any of its params through the SDK.
     """
-    if diff.params == live.row.params:
+    if is_same_value(diff.params, live.row.params):
         return []
     names = [
         name
         for name in diff.dag.file_order
         if name in live.tasks
         and live.tasks[name].row.state in RETRYABLE_STATES
-        and visible_params(live.dag, live.row.params, name) != visible_params(diff.dag, diff.params, name)
+        and not sees_same_params(name, live, diff.dag, diff.params)
     ]
     gates = outdated_approvals(live, diff.dag, names)
     return [gate for gate in gates if not may_approve(live.dag.tasks[gate].approve, command)]
