@@ -379,10 +379,15 @@ class FilesRemoved(Event, frozen=True, gc=False):
 
 
 class ClockStepped(Event, frozen=True, gc=False):
-    """The leader's wall clock was stepped, so the timestamps of a workflow's unfinished work move by `by_ms`."""
+    """The leader's wall clock was stepped, so the timestamps of a workflow's unfinished work move by `by_ms`.
+
+    The times of stalls, recovery holds and avoided nodes come from `State.now_ms`, which pauses after a step back. They
+    move by `state_by_ms`, the step of that clock.
+    """
 
     workflow: int
     by_ms: int
+    state_by_ms: int = 0
 
 
 class PriorityChanged(Event, frozen=True, gc=False):

@@ -57,6 +57,7 @@ CauseKind = Literal[
     "item-cancelled",
 ]  # fmt: skip
 
+FOREVER_MS = 1 << 62  # a time that never comes
 INFRASTRUCTURE_CAUSES: frozenset[str] = frozenset(
     {"node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch"}
 )

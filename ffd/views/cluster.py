@@ -31,7 +31,7 @@ from ffd.core.cluster.node_health import (
 from ffd.core.cluster.node_problems import health_text, problems_of, withheld_count, withheld_gpus
 from ffd.core.handlers.cluster.drain import Victim, victims
 from ffd.core.handlers.cluster.nodes import select
-from ffd.core.model import Node
+from ffd.core.model import FOREVER_MS, Node
 from ffd.core.pages import (
     DrainPage,
     GpuPage,
@@ -56,7 +56,6 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import GPU_MILLIS, amounts, amounts_on
 from ffd.core.role_request import on_nodes, parts_of, task_request
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.fit_index import fit_index_of
 from ffd.core.scheduler.fit.node_groups import Variant
 from ffd.core.scheduler.fit.placement import find_places

@@ -30,13 +30,13 @@ from typing import NamedTuple
 
 from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.cluster.node_problems import withholds_slices
-from ffd.core.model import Place
+from ffd.core.model import FOREVER_MS, Place
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane, Shape
 from ffd.core.quota.admission import check_gang
 from ffd.core.resources import GPU_MILLIS, amounts, slice_millis
 from ffd.core.role_request import split
 from ffd.core.scheduler.backfill import Reservation, is_enforced
-from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
+from ffd.core.scheduler.end_times import end_at_ms
 from ffd.core.scheduler.fit.feasibility import unschedulable_reason
 from ffd.core.scheduler.recovery_holds import RecoveryHold, active_holds
 from ffd.core.scheduler.release_search import allocation_of

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
-from ffd.core.model import Node
+from ffd.core.model import FOREVER_MS, Node
 from ffd.core.policy import Policy
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.spec import Gang
 from ffd.testing.builders import gpus, nodes, rack, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster

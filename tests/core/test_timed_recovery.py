@@ -13,7 +13,7 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel, Cordon, Restart, Resume, Suspend
 from ffd.core.model import AttemptId
 from ffd.core.quota.goodput import time_page
-from ffd.core.reports import CheckpointFound, CheckpointReported
+from ffd.core.reports import CheckpointFound, CheckpointReported, ClockStepped
 from ffd.core.spec import Gang, Retry, Timeouts
 from ffd.core.workflow.progress import stalled_ms
 from ffd.display.time_split import time_facts
@@ -408,3 +408,32 @@ def test_the_usual_time_between_checkpoints_is_no_stall():
     assert [round(stalled_ms(run.item(1), run.now_ms + ms) / MINUTE) for ms in (HOUR, 2 * HOUR)] == [0, 60]
     run.fail_for(31 * MINUTE)
     assert stalled_ms(run.item(1), run.now_ms) > 30 * MINUTE
+
+
+# --------------------------------------------------------------------------------------------------- steps of the clock
+
+
+@pytest.mark.parametrize("by_ms", [20 * MINUTE, 48 * HOUR])
+@pytest.mark.parametrize("since_crash_ms", [SECOND, 30 * MINUTE])
+@pytest.mark.parametrize(("node", "retry"), [("", WINDOW), ("", Retry(1_000, jitter=0.0)), ("n1", WINDOW)])
+def test_a_step_of_the_clock_uses_up_no_window_hold_or_avoidance(node, retry, since_crash_ms, by_ms):
+    def outcome(step_ms):
+        run = Run(spares=0, retry=retry)
+        run.fail_for(since_crash_ms, node, every_ms=min(MINUTE, since_crash_ms))
+        run.jump_clock(step_ms)
+        run.send(ClockStepped(step_ms))
+        avoided = run.item(1).avoided
+        avoided_ms = [until_ms - run.now_ms for _, until_ms in avoided.entries]
+        return stalled_ms(run.item(1), run.now_ms), avoided_ms, run.fail_for(4 * HOUR, node)
+
+    assert outcome(by_ms) == outcome(0)
+
+
+def test_a_step_back_and_its_reversal_use_up_no_window():
+    run = Run(spares=0)
+    run.fail_for(30 * MINUTE)
+    before_ms = stalled_ms(run.item(1), run.now_ms)
+    for by_ms in (-5 * HOUR, 5 * HOUR):
+        run.jump_clock(by_ms)
+        run.send(ClockStepped(by_ms))
+        assert stalled_ms(run.item(1), run.state.now_ms) == before_ms

@@ -17,12 +17,11 @@ from ffd.core import events as ev
 from ffd.core.cluster.failure_history import item_key
 from ffd.core.cluster.substitute_gpus import MODEL_CAUSES, is_other_model, is_substitute, leaves_model_open
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
+from ffd.core.model import FOREVER_MS, Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.queue.groups import NEVER
 from ffd.core.quota.admission import permanent_quota_block, spent_budget
 from ffd.core.resources import amounts
 from ffd.core.role_request import task_request
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.node_expiry import is_eligible_for_substitutes, node_needs
 from ffd.core.scheduler.probes import excludes_later_run
 from ffd.core.scheduler.proposal import Proposal

@@ -66,6 +66,7 @@ def clock_stepped(context: StepContext, report: reports.ClockStepped) -> None:
     context.answer(None)
     state.clock_steps_ms += report.by_ms
     state.unconfirmed = {attempt: at_ms + report.by_ms for attempt, at_ms in state.unconfirmed.items()}
+    without_step_ms = max(context.previous_ms, context.now_ms - report.by_ms)  # what `state.now_ms` would have been
     for workflow, live in state.workflows.items():
         if not live.row.ended_at_ms:
-            context.emit(ev.ClockStepped(workflow, report.by_ms))
+            context.emit(ev.ClockStepped(workflow, report.by_ms, state.now_ms - without_step_ms))

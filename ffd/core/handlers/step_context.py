@@ -34,12 +34,14 @@ class StepContext:
         "now_ms",
         "orders",
         "preemptions",
+        "previous_ms",
         "state",
     )
 
     def __init__(self, state: State, now_ms: int) -> None:
         self.state = state
         self.now_ms = now_ms
+        self.previous_ms = state.now_ms  # the state's time before this step
         self._at_ms: TimestampMs = now_ms  # the same time, in the type that `State.apply` takes
 
         # The results of the step.

@@ -33,13 +33,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from ffd.core.model import AttemptId, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
 from ffd.core.role_request import on_nodes
-from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
+from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.same_nodes import fits_on_same_nodes, places_on_same_nodes
 from ffd.core.scheduler.guests import guests_on

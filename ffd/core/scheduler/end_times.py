@@ -11,12 +11,11 @@ from __future__ import annotations
 
 from bisect import bisect_right, insort
 
-from ffd.core.model import AttemptId
+from ffd.core.model import FOREVER_MS, AttemptId
 from ffd.core.quota.tenant_rules import run_timeout_ms
 from ffd.core.state.allocations import End
 from ffd.core.state.apply import State
 
-FOREVER_MS = 1 << 62
 OVERDUE_DIVISOR = 4  # An overdue attempt is expected to continue for another quarter of its elapsed time.
 MIN_OVERDUE_MS = 60_000
 MIN_STOPPING_MS = 1_000

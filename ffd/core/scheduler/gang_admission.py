@@ -25,7 +25,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from ffd.core.cluster.failure_history import Device
-from ffd.core.model import AttemptId, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Avoided, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, other_models
 from ffd.core.resources import MODEL_PREFIX
@@ -39,7 +39,6 @@ from ffd.core.scheduler.backfill import (
     fits_beside_preemptions,
     reserved_places,
 )
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.guest_admission import GuestRules
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes

@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ffd.core.model import AttemptId, Guest, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Guest, Place
 from ffd.core.policy import stops_guests
 from ffd.core.queue.groups import ENTRY_ATTEMPT, ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane, Rerun, Shape
 from ffd.core.quota.admission import check_quota
@@ -35,7 +35,7 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts_on
 from ffd.core.scheduler.backfill import Reservation, allows_backfill
 from ffd.core.scheduler.blockers import blockers_of
-from ffd.core.scheduler.end_times import FOREVER_MS, MIN_OVERDUE_MS, OVERDUE_DIVISOR
+from ffd.core.scheduler.end_times import MIN_OVERDUE_MS, OVERDUE_DIVISOR
 from ffd.core.scheduler.guests import why_not_stoppable
 from ffd.core.scheduler.reservation_owner import reserved_for
 from ffd.core.scheduler.victim_rules import best_claims

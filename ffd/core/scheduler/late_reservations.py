@@ -19,7 +19,7 @@ Changes made inside a `trial()` block are simulated, and are undone when the blo
 
 from __future__ import annotations
 
-from ffd.core.model import AttemptId, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
@@ -28,7 +28,7 @@ from ffd.core.queue.groups import (
 from ffd.core.quota.admission import allowed_models, spent_budget
 from ffd.core.role_request import by_node
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, can_estimate_start
-from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
+from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.fit.placement import is_needless_mix
 from ffd.core.scheduler.fit.same_nodes import fits_on_same_nodes
 from ffd.core.scheduler.node_expiry import reserve_before_expiry

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ffd.core.model import Place
+from ffd.core.model import FOREVER_MS, Place
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.guarantee import FULL, NONE, claims_of, common_ancestor
@@ -21,7 +21,6 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
 from ffd.core.scheduler.backfill import Reservation, is_usable_by, reserved_quota_block
 from ffd.core.scheduler.blockers import is_due_soon
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.preemption import choose_victims
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.recovery_holds import RecoveryHold, holds_against, kept_quota_block

@@ -17,11 +17,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ffd.core.model import AttemptId, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.scheduler.backfill import Reservation, allows_backfill, conflicts
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.same_nodes import fits_on_same_nodes
 from ffd.core.scheduler.precedence import choose_victims_around_holds
 from ffd.core.scheduler.queue_order import Candidate, Urgency, head_of, path_of

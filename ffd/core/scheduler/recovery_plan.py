@@ -26,13 +26,12 @@ from typing import NamedTuple
 import numpy as np
 
 from ffd.core.cluster.node_capacity import NodeCapacity
-from ffd.core.model import AttemptId, Item, Place, Recovery
+from ffd.core.model import FOREVER_MS, AttemptId, Item, Place, Recovery
 from ffd.core.queue.groups import QueueKey
 from ffd.core.quota.guarantee import NONE, claims_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import GPU_MILLIS, Amounts, amounts, amounts_on
 from ffd.core.role_request import RoleRequest, by_node, by_rank, groups_of, joined, task_request
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.fit_index import FitVectors, fit_index_of
 from ffd.core.scheduler.fit.packing import ANY, COMPACT, model_choices
 from ffd.core.scheduler.fit.placement import places_on

@@ -20,11 +20,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ffd.core.model import AttemptId, Item, Timer
+from ffd.core.model import FOREVER_MS, AttemptId, Item, Timer
 from ffd.core.policy import preempts_by_priority
 from ffd.core.queue.groups import NEVER, Lane
 from ffd.core.queue.ready_queue import NO_CHECK_MS
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.guests import has_stoppable_guests
 from ffd.core.scheduler.precedence import is_any_reserved_to_borrow
 from ffd.core.scheduler.preemption import may_preempt_other_projects

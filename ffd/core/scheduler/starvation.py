@@ -30,7 +30,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from ffd.core.cluster.node_capacity import could_host
-from ffd.core.model import AttemptId, Place
+from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, NEVER, Lane
 from ffd.core.quota.admission import QuotaBlock, check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
@@ -38,7 +38,7 @@ from ffd.core.resources import Amounts, amounts_on
 from ffd.core.role_request import parts_of, task_request
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, allows_backfill, conflicts
 from ffd.core.scheduler.blockers import is_due_soon
-from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
+from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.eviction import SimulatedEviction
 from ffd.core.scheduler.fit.feasibility import unschedulable_reason
 from ffd.core.scheduler.late_reservations import has_outdated_mix

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core.model import TERMINAL, Attempt, Item
+from ffd.core.model import FOREVER_MS, TERMINAL, Attempt, Item
 from ffd.core.state.persistence import PersistentState
 
 
@@ -28,6 +28,7 @@ def clock_stepped(state: PersistentState, e: ev.ClockStepped, at_ms: int) -> Non
             has_times = item.since_at_ms > 0 or item.queued_at_ms > 0  # The untouched items share one object.
             if has_times and item.state not in TERMINAL:
                 _move_item(item, e.by_ms)
+                _move_recovery(item, e.state_by_ms)
                 state._dirty_items[(e.workflow, name, number)] = item
 
     state.allocations.ends.invalidate_all()
@@ -35,16 +36,39 @@ def clock_stepped(state: PersistentState, e: ev.ClockStepped, at_ms: int) -> Non
 
 
 def moved(at_ms: int, by_ms: int) -> int:
-    """Return a timestamp after a step of the clock. A value below 1 means that there is none, and stays."""
-    return max(1, at_ms + by_ms) if at_ms > 0 else at_ms
+    """Return a timestamp after a step of the clock. A value below 1 or `FOREVER_MS` is no time, and stays."""
+    return max(1, at_ms + by_ms) if 0 < at_ms < FOREVER_MS else at_ms
 
 
 def _move_item(item: Item, by_ms: int) -> None:
     item.since_at_ms = moved(item.since_at_ms, by_ms)
     item.queued_at_ms = moved(item.queued_at_ms, by_ms)
     item.retry_at_ms = moved(item.retry_at_ms, by_ms)
+    if (progress := item.last_progress) is not None:
+        item.last_progress = replace(progress, paused_at_ms=moved(progress.paused_at_ms, by_ms))
     if item.live is not None:
         _move_attempt(item.live, by_ms)
+
+
+def _move_recovery(item: Item, by_ms: int) -> None:
+    """Move the times that limit an item's `retry.window`, its recovery holds and its avoidance of nodes."""
+    if (progress := item.last_progress) is not None:
+        item.last_progress = replace(
+            progress,
+            stalled_at_ms=moved(progress.stalled_at_ms, by_ms),
+            failed_at_ms=moved(progress.failed_at_ms, by_ms),
+            held_at_ms=moved(progress.held_at_ms, by_ms),
+            short_since_ms=moved(progress.short_since_ms, by_ms),
+        )
+    if (recovery := item.recovery) is not None:
+        item.recovery = replace(
+            recovery,
+            since_at_ms=moved(recovery.since_at_ms, by_ms),
+            suspect_until_at_ms=moved(recovery.suspect_until_at_ms, by_ms),
+        )
+    if (avoided := item.avoided) is not None:
+        entries = tuple([(node, moved(until_ms, by_ms)) for node, until_ms in avoided.entries])
+        item.avoided = replace(avoided, entries=entries)
 
 
 def _move_attempt(attempt: Attempt, by_ms: int) -> None:

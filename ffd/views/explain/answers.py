@@ -19,10 +19,10 @@ from msgspec.structs import replace
 
 from ffd.core.causes.program_error import error_line, own_exception, without_preamble
 from ffd.core.event_text import any_of, displacement_purpose
-from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
+from ffd.core.model import FOREVER_MS, RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
 from ffd.core.packed_env import python_lock
 from ffd.core.pages import AnswerPage, Check, Explain
-from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
+from ffd.core.scheduler.end_times import end_at_ms
 from ffd.core.scheduler.pending_item import label, time_until_text
 from ffd.core.scheduler.recovery_holds import active_holds
 from ffd.core.spec import Gang

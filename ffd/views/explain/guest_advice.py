@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from ffd.core.model import FOREVER_MS
 from ffd.core.queue.groups import rerun_of
 from ffd.core.scheduler.backfill import Reservation, forbids_backfill
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.guest_admission import GuestRules
 from ffd.core.scheduler.pending_item import MINUTE_MS, SECOND_MS, rounded_duration_text
 from ffd.core.text import duration_text

@@ -6,6 +6,7 @@ for it because it has waited too long or is recovering from a failure. `reservat
 
 from __future__ import annotations
 
+from ffd.core.model import FOREVER_MS
 from ffd.core.pages import Check
 from ffd.core.queue.groups import (
     ENTRY_ITEM,
@@ -22,7 +23,6 @@ from ffd.core.scheduler.backfill import (
     is_usable_by,
     reserved_quota_block,
 )
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.guest_admission import GuestRules
 from ffd.core.scheduler.pending_item import rounded_duration_text, time_until_text
 from ffd.core.scheduler.queue_order import Candidate

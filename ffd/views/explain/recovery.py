@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ffd.core.model import FOREVER_MS
 from ffd.core.queue.groups import Shape
 from ffd.core.resources import amounts
 from ffd.core.role_request import split
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import Visibility, rounded_duration_text
 from ffd.core.scheduler.recovery_holds import RecoveryHold, active_holds, has_full_period, period_end_ms
 from ffd.core.scheduler.release_search import ReleaseCandidates

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from ffd.core.model import FOREVER_MS
 from ffd.core.pages import Check
 from ffd.core.queue.groups import (
     Entry,
@@ -19,7 +20,7 @@ from ffd.core.queue.groups import (
 from ffd.core.scheduler.backfill import (
     Reservation,
 )
-from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
+from ffd.core.scheduler.end_times import end_at_ms
 from ffd.core.scheduler.node_expiry import reserve_before_expiry
 from ffd.core.scheduler.queue_order import head_of
 from ffd.core.scheduler.recovery_holds import (

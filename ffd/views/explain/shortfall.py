@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from ffd.core.cluster.capacity import NodeCapacity
 from ffd.core.cluster.node_capacity import extended_amounts, rdma_devices
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.model import Attempt, AttemptId
+from ffd.core.model import FOREVER_MS, Attempt, AttemptId
 from ffd.core.pages import HolderPage
 from ffd.core.role_request import parts_of, task_request
 from ffd.core.scheduler import pending_item
 from ffd.core.scheduler.backfill import Reservation
-from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
+from ffd.core.scheduler.end_times import end_at_ms
 from ffd.core.scheduler.fit.feasibility import closed_hosts, missing_label_text
 from ffd.core.scheduler.fit.fit_index import FitVectors, Ints, Models, fit_index_of
 from ffd.core.scheduler.fit.packing import ANY, COMPACT, model_choices

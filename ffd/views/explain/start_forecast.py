@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ffd.core.model import FOREVER_MS
 from ffd.core.scheduler.backfill import Reservation
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, rounded_duration_text, time_until_text
 from ffd.core.scheduler.retry_placement import avoidance_ends
 from ffd.core.state.apply import State

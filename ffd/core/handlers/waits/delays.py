@@ -24,8 +24,8 @@ from ffd.core.cluster.node_health import NO_GPU
 from ffd.core.cluster.streaks import Period, covered_ms
 from ffd.core.handlers.faults.rests import are_proven, end_rests
 from ffd.core.handlers.step_context import StepContext
+from ffd.core.model import FOREVER_MS
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, Entry, Shape
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.resting import nodes_of_resting_hosts, rests_in_the_way, waiting_runs
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
