@@ -20,7 +20,7 @@ from ffd._portable.report_lines import Artifact, Doubt, Record, TaskWarning, spl
 from ffd._runner.artifacts import ARTIFACT
 from ffd._runner.setup import Setup, StagingError, signature, signatures
 from ffd.errors import FfdError
-from ffd.sdk._authoring.returned_files import LIST_VARIABLE
+from ffd.sdk._authoring.returned_files import DIRECTORY_VARIABLE, LIST_VARIABLE
 from ffd.sdk.task_api.lines import notice
 
 LISTED_COUNT = 3
@@ -33,6 +33,7 @@ class FunctionFiles:
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
         self._returned_list = setup.env[LIST_VARIABLE] = setup.temporary_path("returned")
+        setup.env[DIRECTORY_VARIABLE] = setup.directory
         self._ignored = {os.path.abspath(path) for path in (_INPUTS_DIR, _OUTPUTS_DIR, *setup.plan["inputs"])}
         self._before = dict(_data_files(setup.directory, self._ignored))
 

@@ -282,17 +282,58 @@ def test_links_are_followed_and_wrong_keys_fail_before_the_program(daemon: RealD
     assert "SignatureDoesNotMatch" in causes(daemon, run)["wrong"][1] and not Path("ran").exists()
 
 
-@pytest.mark.safety
-@pytest.mark.parametrize("replicas", [1, 2])
-def test_a_link_to_a_cached_file_is_stored_as_that_file(daemon: RealDaemon, tmp_path: Path, replicas: int) -> None:
+def linking_script(home: Path) -> str:
+    """Return a script that fills `out` with links to a cached file and to four private files."""
     modes = {".cache/hub/blob": 0o644, ".cache/token": 0o644, ".aws/config": 0o644, "key": 0o600, "..data/pw": 0o644}
     for name, mode in modes.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text("weights")
-        (tmp_path / name).chmod(mode)
-    links = " ".join(f"'{tmp_path}/{name}'" for name in modes)
-    script = f"mkdir out; ln -s {links} out; ln -s '{tmp_path}/.cache/hub/blob' out/rank-$FFD_RANK"
-    make = {"run": script, "gang": replicas, "artifacts": stored("out")}
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text("weights")
+        (home / name).chmod(mode)
+    links = " ".join(f"'{home}/{name}'" for name in modes)
+    return f"mkdir out; ln -s {links} out; ln -s '{home}/.cache/hub/blob' out/rank-$FFD_RANK"
+
+
+@pytest.mark.server
+def test_a_bucket_gets_no_private_file_through_a_link(daemon: RealDaemon, s3: SimpleNamespace, tmp_path: Path) -> None:
+    own_files = "umask 077; touch own out/.hidden; ln -s ../own out/own; ln -s .hidden out/inner"
+    tasks = {"make": copying(f"{linking_script(tmp_path)}; {own_files}", "links/")}
+    run = succeed(daemon, tasks, code=".", defaults=s3.defaults)
+    keys = {each["path"] for batch in s3.client.list("links/") for each in batch}
+    assert keys == {f"links/{name}" for name in ("blob", "rank-0", "own", ".hidden", "inner")}
+    assert "without 4 of its entries" in warning_of(daemon, run, "make")
+
+
+RETURNING_FLOW = """import subprocess, ffd
+@ffd.task(gang={replicas})
+def make() -> ffd.File:
+    subprocess.run({script!r}, shell=True, check=True)
+    return ffd.File("out")
+@ffd.workflow
+def main(): make.step()
+"""
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_returned_directory_gets_no_private_file_through_a_link(
+    daemon: RealDaemon, tmp_path: Path, replicas: int
+) -> None:
+    directories = f"ln -s '{tmp_path}/.aws' out/aws; ln -s '{tmp_path}/.cache/hub' out/hub"
+    own_files = "umask 077; mkdir own; touch own/model out/.hidden; ln -s ../own out/own; ln -s .hidden out/inner"
+    script = f"{linking_script(tmp_path)}; {directories}; {own_files}"
+    Path("project").mkdir()
+    Path("project/flow.py").write_text(RETURNING_FLOW.format(replicas=replicas, script=script))
+    env = {"HOME": str(tmp_path), "FFD_ADDRESS": daemon.address}
+    handle = run_ffd("submit", "flow.py", env=env, cwd=tmp_path / "project").stdout.strip()
+    run = ffd.connect(daemon.address).run(handle).wait(WAIT_S, check=True)
+    run_ffd("artifact", "get", handle, run["make"].outputs["result"]["uri"], "got", env=env)
+    names = {str(path.relative_to("got")) for path in Path("got").rglob("*") if not path.is_dir()}
+    assert names == {"blob", "hub/blob", "own/model", ".hidden", "inner", *(f"rank-{rank}" for rank in range(replicas))}
+    assert "without 5 of its entries" in warning_of(daemon, run, "make")
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_link_to_a_cached_file_is_stored_as_that_file(daemon: RealDaemon, tmp_path: Path, replicas: int) -> None:
+    make = {"run": linking_script(tmp_path), "gang": replicas, "artifacts": stored("out")}
     run = succeed(daemon, {"make": make, "read": reading("ls in; cat in/blob")}, code=".")
     assert run["read"].outputs["v"].split() == ["blob", *(f"rank-{rank}" for rank in range(replicas)), "weights"]
     assert "without 4 of its entries" in warning_of(daemon, run, "make")

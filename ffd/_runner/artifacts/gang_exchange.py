@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ffd._runner.artifacts import room
 from ffd._runner.artifacts.gang_store import Assembly, Layout, ReplicaCopy, Share, receive, send
 from ffd._runner.artifacts.gang_tree import Listing, NeedsFiles
-from ffd._runner.artifacts.outside_links import link_rule
+from ffd._runner.artifacts.room import link_rule
 from ffd.errors import Refusal
 from ffd.sdk.blob_store.parallel import start
 from ffd.sdk.blob_store.transfer import Stored, in_parallel

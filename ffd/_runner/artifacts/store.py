@@ -142,7 +142,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
     dropped_returns, merged = {}, {}
     for name, path, *_ in artifacts:
         with _gathering(setup, name):
-            dropped_returns[name] = collect_returned(setup.daemon.blobs, name, path, parts)
+            dropped_returns[name] = collect_returned(setup.daemon.blobs, name, path, parts, setup.env)
     if is_gang:
         with _staying_active(setup, "storing artifacts"):
             merged = gang_exchange.assemble(setup, artifacts, parts)
@@ -235,6 +235,7 @@ def _copy(setup: Setup, artifact: Artifact) -> _Copy:
         stored = room.upload(setup, artifact.name, artifact.path, link, skipped)
         return _describe_stored(setup, artifact.name, stored, skipped)
     request = {"uri": artifact.destination, "path": artifact.path, "checkpoint": link.directory if link else ""}
+    request["own_directory"] = setup.directory
     request["origin"] = f"{setup.env['FFD_WORKFLOW']} {setup.env['FFD_TASK']}"
     copied = transfers.run_copier(setup.s3_python, setup.env, request, is_upload=True, is_pod=setup.is_pod)
     bucket = "/".join(artifact.destination.split("/")[:3])
@@ -298,7 +299,7 @@ def _upload_parts(setup: Setup, artifacts: list[Artifact], warnings: list[Record
     for name, path, *_ in artifacts:
         dropped: list[str] = []
         with _gathering(setup, name):
-            parts.update(send_returned(setup.daemon.blobs, name, path, setup.is_shared, dropped))
+            parts.update(send_returned(setup.daemon.blobs, name, path, setup.is_shared, dropped, setup.env))
         warnings += _dropped_warnings(name, dropped)
     private = [artifact for artifact in artifacts if not setup.is_shared(os.path.realpath(artifact.path))]
     if private and setup.checkpoint and setup.checkpoint.is_intact():

@@ -28,6 +28,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ffd._portable.buckets import AMAZON, Service, error_reason, is_wrong_region, split_uri
+from ffd._portable.outside_links import may_follow
 from ffd._runner.s3.checks import Expected, check_access, directory_checksum, download_artifact, file_checksum, tag_name
 from ffd._runner.s3.ranges import BUFFER_BYTES, RangeDownload, can_split
 from ffd.errors import Refusal
@@ -168,15 +169,15 @@ def _download_object(store: Any, key: str, path: str, may_split: bool = True) ->
 
 def upload(store: Any, key: str, path: str) -> dict[str, Any]:
     """Copy a file or directory, and return its `key`, `size` and `sha256`, as for an artifact that is not stored."""
-    copied = _upload(store, key, path, "", "")
+    copied = _upload(store, key, path, "", "", "")
     return {name: copied[name] for name in ("key", "size", "sha256")}
 
 
-def _upload(store: Any, key: str, path: str, checkpoint: str, origin: str) -> dict[str, Any]:
+def _upload(store: Any, key: str, path: str, checkpoint: str, own_directory: str, origin: str) -> dict[str, Any]:
     """Upload like `upload`, and follow the link to the directory `checkpoint`.
 
-    `origin` names the workflow and task in the objects' tags. The result of a directory also has the entries that were
-    `skipped`, and the key of an `other` object below the prefix.
+    `own_directory` is the task's private one. `origin` names the workflow and task in the objects' tags. The result of
+    a directory also has the entries that were `skipped`, and the key of an `other` object below the prefix.
     """
     if os.path.isfile(path):
         key, sha256 = key + (os.path.basename(path) if key.endswith("/") else ""), file_checksum(path)
@@ -184,7 +185,7 @@ def _upload(store: Any, key: str, path: str, checkpoint: str, origin: str) -> di
         _upload_file(store, key, path, f"{sha256} {origin}", size)
         return {"key": key, "size": size, "sha256": sha256}
     prefix, skipped = f"{key.rstrip('/')}/", list[str]()
-    names = files_in(path, checkpoint, skipped)
+    names = files_in(path, checkpoint, skipped, own_directory)
     before = [_stamp(f"{path}/{name}") for name in names]
     size = sum(size for size, _ in before)
     sha256 = directory_checksum(zip(names, _in_parallel(lambda name: file_checksum(f"{path}/{name}"), names)))
@@ -201,8 +202,8 @@ def _stamp(path: str) -> tuple[int, int]:
     return status.st_size, status.st_mtime_ns
 
 
-def files_in(root: str, checkpoint: str, skipped: list[str]) -> list[str]:
-    """List the files of a directory. Buckets have no links, so follow those to files and to directories in the tree."""
+def files_in(root: str, checkpoint: str, skipped: list[str], own_directory: str = "") -> list[str]:
+    """List the files of a directory. Buckets have no links, so follow those in the tree, and others if `may_follow`."""
     inside = tuple(f"{os.path.realpath(each)}/" for each in (root, checkpoint) if each)
     names: list[str] = []
     pending: list[tuple[str, tuple[str, ...]]] = [("", (os.path.realpath(root),))]
@@ -210,9 +211,11 @@ def files_in(root: str, checkpoint: str, skipped: list[str]) -> list[str]:
         relative, ancestors = pending.pop()
         for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
             path = os.path.join(root, name)
-            if os.path.isfile(path):
+            real = os.path.realpath(path)
+            is_in_tree = f"{real}/".startswith(inside)
+            if os.path.isfile(path) and (is_in_tree or may_follow(path, own_directory)):
                 names.append(name)
-            elif os.path.isdir(path) and f"{(real := os.path.realpath(path))}/".startswith(inside):
+            elif os.path.isdir(path) and is_in_tree:
                 pending += [] if real in ancestors else [(name, (*ancestors, real))]
             else:
                 skipped.append(name)
@@ -260,7 +263,8 @@ def main() -> None:
         store = open_bucket(bucket, request["config"], request["retry_s"], service)
         result = {}
         if request["is_upload"]:
-            result = _upload(store, key, request["path"], request.get("checkpoint", ""), request.get("origin", ""))
+            checkpoint, own_directory = request.get("checkpoint", ""), request.get("own_directory", "")
+            result = _upload(store, key, request["path"], checkpoint, own_directory, request.get("origin", ""))
         elif "version_of" in request:
             result = {"version": _version(store, key, Expected(*request["version_of"]))}
         elif "artifact" in request:

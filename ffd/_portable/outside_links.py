@@ -1,37 +1,31 @@
-"""Decide which links from a declared artifact to files outside it are stored as those files.
+"""Decide which links from an artifact to files outside it are stored as those files.
 
     model/model.safetensors -> ~/.cache/huggingface/hub/models--a--b/blobs/4f1c     is stored
     model/key -> ~/.ssh/id_rsa                                                      is left out, with a doubt
 
 Everyone who can read the project can download an artifact, and a link can come from an archive or another user. So
-a link is followed only to a file that shows no sign of being private.
+a link is followed only to a file that shows no sign of being private. The rule is the same for the blob store, a
+bucket and a directory that a task function returns.
 """
 
 from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable
-from functools import partial
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.credential_files import is_credential
-from ffd._runner.setup import Setup
 
 SYSTEM_DIRECTORIES = ("/dev", "/etc", "/private/etc", "/proc", "/run", "/sys", "/var/run")  # /run has pods' tokens.
 TOKEN_NAMES = ("token", "stored_tokens")  # Hugging Face keeps them in its cache.
 
 
-def link_rule(setup: Setup, name: str) -> Callable[[str], bool] | None:
-    """Return the test for the links of the artifact `name`, or None if ffd added the artifact, as to a one-line job."""
-    if name == setup.plan.get("implicit_artifact") or setup.plan.get("shell"):
-        return None
-    return partial(may_follow, own_directory=setup.directory)
+def may_follow(link: str, own_directory: str = "", below: str = "") -> bool:
+    """Return whether a link leads to a regular file that may be stored. `own_directory` is the task's private one.
 
-
-def may_follow(link: str, own_directory: str = "") -> bool:
-    """Return whether a link leads to a regular file that may be stored. `own_directory` is the task's private one."""
-    target = os.path.realpath(link)
+    For a link to a directory, `below` is the file's path in that directory.
+    """
+    target = os.path.realpath(os.path.join(link, below))
     try:
         status = os.stat(target)
         link_owner = os.lstat(link).st_uid
