@@ -17,7 +17,7 @@ import math
 import os
 import shlex
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -278,6 +278,18 @@ KEY = click.option(
     default="",
     help="Unique key for this request. Repeating the command with the same key has no further effect.",
 )
+
+
+def keys_by_target[T](key: str, targets: Iterable[T]) -> dict[T, str]:
+    """Return the idempotency key of each target's request: `k`, `k#2`, `k#3` and so on, or "" without a key.
+
+    The daemon refuses a key that another request has used, so several requests cannot share one.
+    """
+    keys = dict.fromkeys(targets, key)
+    if key:
+        for position, target in enumerate(list(keys)[1:], start=2):
+            keys[target] = f"{key}#{position}"
+    return keys
 
 
 def read_labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:

@@ -15,7 +15,7 @@ import click
 
 from ffd.cli import exit_codes, hints, output, refs
 from ffd.cli.running.closing_warnings import ended_tasks, run_warnings
-from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session, run_async
+from ffd.cli.session import KEY, ClientCommand, DurationType, Session, keys_by_target, pass_session, run_async
 from ffd.core.text import some
 from ffd.display import formatting, terminal
 from ffd.display.awaited_runs import start_text
@@ -135,15 +135,16 @@ def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: s
             raise click.BadParameter(f"cannot cancel a single attempt or replica; specify the whole item: {item}")
         if now and target.task:
             raise click.UsageError("--now applies only to whole runs")
+    keys = keys_by_target(key, targets)
 
     async def act(client: Client, target: refs.Target) -> str:
         if target.task:
-            done = await client.cancel_item(target.workflow, target.task, target.item, key=key)
+            done = await client.cancel_item(target.workflow, target.task, target.item, key=keys[target])
             return f"{refs.format_ref(done.handle, target.task, target.item)} cancelled"
-        done = await client.cancel(target.workflow, now=now, key=key)
+        done = await client.cancel(target.workflow, now=now, key=keys[target])
         return f"{done.handle} {formatting.state(done.state, 'cancelled')}"
 
-    is_bulk = len(targets) > BULK_COUNT and not key and not any(target.task for target in targets)
+    is_bulk = len(targets) > BULK_COUNT and not any(target.task for target in targets)
     return for_each_target(session, targets, act, needs_daemon=False, batch_size=BULK_COUNT if is_bulk else 1)
 
 
@@ -156,7 +157,8 @@ def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int
 
     Running tasks continue. Use `ffd resume` to let new tasks start again.
     """
-    return for_each_workflow(session, targets, lambda client, ref: client.suspend(ref, key=key))
+    keys = keys_by_target(key, (target.workflow for target in targets))
+    return for_each_workflow(session, targets, lambda client, ref: client.suspend(ref, key=keys[ref]))
 
 
 @click.command(cls=ClientCommand)
@@ -165,7 +167,8 @@ def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int
 @pass_session
 def resume(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
     """Resume suspended runs."""
-    return for_each_workflow(session, targets, lambda client, ref: client.resume(ref, key=key))
+    keys = keys_by_target(key, (target.workflow for target in targets))
+    return for_each_workflow(session, targets, lambda client, ref: client.resume(ref, key=keys[ref]))
 
 
 @click.command(cls=ClientCommand)
@@ -185,9 +188,10 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
             raise click.BadParameter(
                 f"cannot approve a single item; specify the whole task: {target.workflow}/{target.task}"
             )
+    keys = keys_by_target(key, targets)
 
     async def act(client: Client, target: refs.Target) -> str:
-        done = await client.approve(target.workflow, target.task, reject=reject, reason=reason, key=key)
+        done = await client.approve(target.workflow, target.task, reject=reject, reason=reason, key=keys[target])
         print_preemptions(done)
         return f"{done.handle}/{target.task} {'rejected' if reject else 'approved'}"
 

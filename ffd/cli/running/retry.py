@@ -23,7 +23,7 @@ from ffd.cli.running.progress import MOST_TASKS_WITH_LOGS, Follower, make_view
 from ffd.cli.running.python_check import python_warnings
 from ffd.cli.running.run_summary import hints_for
 from ffd.cli.running.submit import CODE, may_have_code, report_snapshot
-from ffd.cli.session import KEY, ClientCommand, Session, pass_session
+from ffd.cli.session import KEY, ClientCommand, Session, keys_by_target, pass_session
 from ffd.cli.source import Source, parse_params, read_source, report_rejection
 from ffd.display import formatting, terminal
 from ffd.display.changed_run import changed_run_text
@@ -142,10 +142,11 @@ def retry(
     _check_options(targets, path, pairs, code_dir, keep_checkpoints)
     source = Source(b"", "") if path is None else read_source(path, code_dir)
     document = None if path is None else updated_submission(source, pairs)
-    choices = Choices(dry_run, yes, keep_results, keep_checkpoints, continue_tasks, key)
+    keys = keys_by_target(key, targets)
 
-    async def retry_one(client: Client, target: refs.Target) -> tuple[Done | None, int]:
+    async def retry_one(client: Client, target: refs.Target, own_key: str) -> tuple[Done | None, int]:
         """Retry one workflow. Return the daemon's response (None after a dry run or error) and the exit code."""
+        choices = Choices(dry_run, yes, keep_results, keep_checkpoints, continue_tasks, own_key)
         try:
             updated = await _update(client, session, target, document, source, code_dir)
             done = await _retry(client, session, target, updated, choices)
@@ -158,8 +159,8 @@ def retry(
     async def work(client: Client) -> int:  # retries all targets without following them
         if runtime and not dry_run:
             runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
-        checked = [await pinned(client, target) for target in targets]
-        codes = [(await retry_one(client, target))[1] for target in checked]
+        checked = [(await pinned(client, target), keys[target]) for target in targets]
+        codes = [(await retry_one(client, target, own_key))[1] for target, own_key in checked]
         return next(filter(None, codes), exit_codes.OK)
 
     if dry_run:
@@ -173,7 +174,7 @@ def retry(
         async def begin(client: Client) -> Follower | int:
             checked = await pinned(client, target)
             page, attempts = await _status_before(client, checked)
-            done, code = await retry_one(client, checked)
+            done, code = await retry_one(client, checked, keys[target])
             if done is None or page is None:
                 return code
             # A run that had not ended may have weeks to go, and Ctrl-C must not reach its other tasks.
