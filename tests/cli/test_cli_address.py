@@ -146,6 +146,24 @@ def test_contexts_round_trip_through_a_private_file(ffd: Ffd, home: Path) -> Non
     assert address.read_user_file().current == ""
 
 
+@pytest.mark.safety
+@pytest.mark.parametrize(
+    ("options", "token"),
+    [
+        ("--address grpcs://other:7", ""),
+        ("--address grpcs://lab:8", ""),
+        ("--address grpcs://other:7 --token-stdin", "new"),
+        ("--address https://lab:7", "old"),
+        ("--project p", "old"),
+    ],
+)
+def test_a_token_stays_with_the_address_that_it_was_saved_for(ffd: Ffd, home: Path, options: str, token: str) -> None:
+    assert ffd("ctx", "set", "lab", "--address", "grpcs://lab:7", "--token-stdin", input="old").exit_code == 0
+    result = ffd("ctx", "set", "lab", *options.split(), input="new")
+    assert (result.exit_code, address.resolve({}).token.text) == (0, token)
+    assert ("--token-stdin" in result.stderr) == (not token)
+
+
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

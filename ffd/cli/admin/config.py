@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd._portable import contexts
+from ffd._portable.addresses import canonical_address
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
@@ -196,12 +197,13 @@ def use(name: str) -> None:
 def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -> None:
     """Create or update a context.
 
-    Settings that you omit keep their current values.
+    Settings that you omit keep their current values, but a new address removes the token.
     """
     if contexts.CONTEXT_NAME.fullmatch(name) is None:
         raise click.BadParameter("expected letters, digits, dots, hyphens and underscores", param_hint="NAME")
     file = contexts.read_user_file()
-    values = dict(file.contexts.get(name, {}))
+    saved = file.contexts.get(name, {})
+    values = dict(saved)
     if where is not None:
         from ffd.protocol.address import parse_address
 
@@ -212,8 +214,14 @@ def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -
         values["token"] = contexts.check_token(sys.stdin.read(2 * MAX_TOKEN_CHARS))
     if "address" not in values:
         raise click.UsageError("a new context requires --address")
+    has_moved = canonical_address(values["address"]) != canonical_address(saved.get("address", ""))
+    drops_token = has_moved and "token" in saved and not token_stdin
+    if drops_token:
+        del values["token"]
     validated = {key: contexts.check_text(key, value) for key, value in values.items() if value}
     contexts.write_user_file(file._replace(contexts={**file.contexts, name: validated}, current=file.current or name))
+    if drops_token:
+        terminal.say(f"removed the old address's token; to save one, run `ffd ctx set {name} --token-stdin`")
 
 
 @ctx.command("rm")
