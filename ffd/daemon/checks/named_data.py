@@ -148,27 +148,32 @@ class NamedData:
         """Return the reports with their `named_reads`. A path that several attempts name is examined once.
 
         First search the named paths, then the later outputs, and then the written files. After one search has timed
-        out (`is_hung`), skip the rest.
+        out, skip the attempts that still need one. They are `unsearched`, and get a warning.
         """
         searches: dict[_Project, Search] = {}
         found: dict[AttemptId, list[Found]] = {}
-        is_hung = False
+        unsearched: set[AttemptId] = set()
         exits = [each for each in reports if isinstance(each, ReplicaExited) and self._needs_versions(each)]
         for attempt in dict.fromkeys(each.attempt for each in exits):
             found[attempt] = [Found({}, [], ["the files that the command names"], {}, runs_python=False)]
-            if not is_hung:
-                with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
-                    found[attempt] = await self._search(attempt, searches)
-                    if current := self._state.current(attempt):
-                        written = [name for each in found[attempt] for name in each.written]
-                        await self._records.find_queue_outputs(current[0], current[1], written)
-                is_hung = scope.cancelled_caught
+            if unsearched:
+                unsearched.add(attempt)
+                continue
+            with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
+                found[attempt] = await self._search(attempt, searches)
+                if current := self._state.current(attempt):
+                    written = [name for each in found[attempt] for name in each.written]
+                    await self._records.find_queue_outputs(current[0], current[1], written)
+            if scope.cancelled_caught:
+                unsearched.add(attempt)
+        others = [each for each in reports if isinstance(each, ReplicaExited) and each.attempt not in unsearched]
         with anyio.move_on_after(TIMEOUT_S):
-            for report in reports:
-                if isinstance(report, ReplicaExited) and self._may_add_outputs(report) and not is_hung:
-                    with suppress(ExprError, FfdError, OSError):
-                        await self._find_outputs(report.attempt, searches)
-        writes = {} if is_hung else await self._record_writes(reports, searches)
+            for exited in filter(self._may_add_outputs, others):
+                with suppress(ExprError, FfdError, OSError):
+                    await self._find_outputs(exited.attempt, searches)
+        writes = await self._record_writes(others, searches)
+        for attempt in unsearched:
+            writes[attempt] = _unrecorded_writes()
         completed = []
         for report in reports:
             if type(report) is ReplicaExited:
@@ -207,17 +212,17 @@ class NamedData:
         return replace(report, named_reads={**report.named_reads, PACKAGES_NOTE: note}) if note else report
 
     async def _record_writes(
-        self, reports: list[AnyReport], searches: dict[_Project, Search]
+        self, reports: list[ReplicaExited], searches: dict[_Project, Search]
     ) -> dict[AttemptId, Written]:
         logged: dict[AttemptId, dict[str, bool]] = {}
         opened: dict[AttemptId, dict[str, str]] = {}
         for report in reports:
-            if type(report) is ReplicaExited and self._may_have_written(report):
+            if self._may_have_written(report):
                 logged.setdefault(report.attempt, {}).update(report.writes or {})
                 opened.setdefault(report.attempt, {}).update(report.reads or {})
         written = {}
         for attempt, paths in logged.items():
-            written[attempt] = Written(Note(), [], ["the files that the task wrote"])
+            written[attempt] = _unrecorded_writes()
             with anyio.move_on_after(TIMEOUT_S), suppress(ExprError, FfdError, OSError):
                 search, commands = await self._prepare(attempt, searches)
                 commands = [command._replace(opened=tuple(opened[attempt])) for command in commands]
@@ -313,6 +318,10 @@ class NamedData:
         if written.note.written or written.note.data:
             named_reads[WRITES_NOTE] = written.note.encode()
         return replace(report, named_reads=named_reads, artifact_warnings=warnings)
+
+
+def _unrecorded_writes() -> Written:
+    return Written(Note(), [], ["the files that the task wrote"])
 
 
 def _command(
