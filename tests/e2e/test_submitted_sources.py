@@ -19,6 +19,7 @@ __all__ = ["daemon", "submit_directory"]  # fixtures
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 WAIT = "touch started; until [ -e go ]; do sleep 0.02; done"
 WAIT_IN_PYTHON = "import os, time\nopen('started', 'w').close()\nwhile not os.path.exists('go'): time.sleep(0.02)\n"
+LARGE_SCRIPT = "# too large to be stored\n" * 100_000
 SPAWN = """import multiprocessing
 def work():
     import model
@@ -208,6 +209,52 @@ def test_a_retry_in_a_running_fan_out_takes_the_edit_and_says_that_versions_are_
     Path("go").touch()
     page = page_of(daemon, run)
     assert (page["state"], [doubt["kind"] for doubt in page["doubts"]]) == ("succeeded", ["kept_result"])
+
+
+def test_an_edited_file_does_not_hide_that_versions_are_mixed(daemon):
+    write({"t.py": "import sys; sys.exit(int(sys.argv[1]))", "big.sh": LARGE_SCRIPT})
+    tasks = {"other": {"run": WAIT}, "t": {"run": "sh big.sh; python3 t.py $FFD_ITEM", "foreach": "range(2)"}}
+    run = submit(daemon, tasks, fail_fast=False)
+    eventually(lambda: ffd(daemon, "events", run.handle, "-o", "jsonl").count('"ItemEnded"') == 2)
+    write({"t.py": "print('fixed')"})
+    ffd(daemon, "suspend", run.handle)
+    ffd(daemon, "retry", f"{run.handle}/t")
+    write({"big.sh": LARGE_SCRIPT + "echo edited"})
+    ffd(daemon, "resume", run.handle)
+    Path("go").touch()
+    assert sorted(doubt["kind"] for doubt in page_of(daemon, run)["doubts"]) == ["edited_file", "kept_result"]
+
+
+def test_an_item_that_still_runs_the_earlier_text_mixes_versions(daemon):
+    write({"t.py": f"import sys\nif sys.argv[1] == '1': sys.exit(1)\n{WAIT_IN_PYTHON}"})
+    run = submit(daemon, {"t": {"run": "python3 t.py $FFD_ITEM", "foreach": "range(2)"}}, fail_fast=False)
+    eventually(lambda: Path("started").exists() and '"ItemEnded"' in ffd(daemon, "events", run.handle, "-o", "jsonl"))
+    write({"t.py": "open('go', 'w').close()"})
+    ffd(daemon, "retry", f"{run.handle}/t")
+    assert [doubt["kind"] for doubt in page_of(daemon, run)["doubts"]] == ["kept_result"]
+
+
+def test_a_second_retry_with_the_same_edit_mixes_versions_too(daemon):
+    write({"t.py": "import sys; sys.exit(int(sys.argv[1]))"})
+    task = {"run": "python3 t.py $FFD_ITEM", "foreach": "range(2)"}
+    run = submit(daemon, {"other": {"run": WAIT}, "a": task, "b": task}, fail_fast=False)
+    eventually(lambda: ffd(daemon, "events", run.handle, "-o", "jsonl").count('"ItemEnded"') == 4)
+    write({"t.py": "print('fixed')"})
+    for name in "ab":
+        ffd(daemon, "retry", f"{run.handle}/{name}")
+    Path("go").touch()
+    doubts = page_of(daemon, run)["doubts"]
+    assert sorted((each["task"], each["kind"]) for each in doubts) == [("a", "kept_result"), ("b", "kept_result")]
+
+
+def test_a_restart_of_a_whole_fan_out_mixes_nothing(daemon):
+    write({"t.py": f"import sys\nopen('ran' + sys.argv[1], 'w').close()\n{WAIT_IN_PYTHON}"})
+    run = submit(daemon, {"t": {"run": "python3 t.py $FFD_ITEM", "foreach": "range(2)"}})
+    eventually(lambda: len(list(Path().glob("ran?"))) == 2)
+    write({"t.py": "print('fixed')"})
+    ffd(daemon, "restart", run.handle)
+    page = page_of(daemon, run)
+    assert (page["state"], page["doubts"]) == ("succeeded", [])
 
 
 def test_programs_that_archive_or_cache_their_sources_still_work(daemon):

@@ -87,9 +87,9 @@ class RunChecks:
         if isinstance(awaited, ReplicaExited):
             await term.inbox.report([replace(awaited, rank=rank) for rank in range(len(launch.places))])
             return replace(launch, report_only=True)  # The runtime then starts nothing.
-        launch, edit_doubt, unread = await self.records.check(launch)
+        launch, edit_doubts, unread = await self.records.check(launch)
         found = [
-            *(DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), edit_doubt) if doubt),
+            *(DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), *edit_doubts) if doubt),
             term.submitter_envs.warning_about(launch),
             self.records.warning_about(launch),
             awaited,

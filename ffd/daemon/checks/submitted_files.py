@@ -242,8 +242,8 @@ class SubmittedFiles:
     def keeps_script(self, workflow: int) -> bool:
         return any(file.content for file in self._records.get(workflow, Record()).files.values())
 
-    async def check(self, launch: Launch) -> tuple[Launch, Doubt | None, list[str]]:
-        """Return the launch to send to the runtime, a doubt about edited files, and the paths that did not answer."""
+    async def check(self, launch: Launch) -> tuple[Launch, list[Doubt], list[str]]:
+        """Return the launch for the runtime, any doubts about edited files, and the paths that did not answer."""
         workflow = launch.attempt.workflow
         record = self._records.get(workflow)
         now_ms = self._deps.clock.wall_ms()
@@ -256,7 +256,7 @@ class SubmittedFiles:
         read = partial(self._read_in_turn, frozenset((launch.base_dir, *(file.path for file in named))))
         launch, unread = await self._sources.prepare(launch, named, self._are_plainly_unchanged(named), read)
         if record is None or launch.report_only:
-            return launch, None, unread
+            return launch, [], unread
         checked = launch.submitted.checked if launch.submitted else ()
         files = tuple(file for file in named if not self._in_use.by_others(workflow, file.path, record.at_ms))
         unchecked = tuple(file for file in files if file.path not in checked)
@@ -269,10 +269,12 @@ class SubmittedFiles:
             edits = found or {}
             unread += stalled
         mixed_doubt = await self._sources.mixed_versions_doubt(launch.attempt, named)
-        if not (edits or record.history.original or record.history.queues):
-            return launch, mixed_doubt, unread
-        queue_doubt, stalled = await self._note_launch(launch.attempt, record, files, edits)
-        return launch, doubt_about_edits([file.name for file in edits]) or queue_doubt or mixed_doubt, unread + stalled
+        queue_doubt = None
+        if edits or record.history.original or record.history.queues:
+            queue_doubt, stalled = await self._note_launch(launch.attempt, record, files, edits)
+            unread += stalled
+        edit_doubt = doubt_about_edits([file.name for file in edits])
+        return launch, [doubt for doubt in (edit_doubt, queue_doubt, mixed_doubt) if doubt], unread
 
     def _are_plainly_unchanged(self, files: Sequence[SubmittedFile]) -> bool:
         """Return whether a check that needs no thread proves that files have their recorded content."""

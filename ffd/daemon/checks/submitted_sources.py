@@ -20,7 +20,8 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -39,7 +40,7 @@ from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
-from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT, is_data
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.daemon.checks.reader import FileReader
@@ -200,13 +201,8 @@ class SubmittedSources:
             run.stored, stored_at_ns, CODE_SUFFIXES, _outputs(run, live), _upstream_periods(run, live, task)
         )
 
-    def stored_at(self, row: Workflow, at_ms: int) -> StoredSet | None:
-        """Return the files with which a run's tasks started at a time, or None if they are unknown. This blocks."""
-        view = self.for_result(row, at_ms)
-        return view.stored if view else None
-
     def for_result(self, row: Workflow, at_ms: int) -> TaskView | None:
-        """Return the view of `stored_at`, in which a file has older text if it was edited since. This blocks."""
+        """Return the files with which a run's tasks started at a time, or None if they are unknown. This blocks."""
         entry = self._entry_of(row)
         earlier = [each for each in entry.submissions if each.since_ms <= at_ms] if entry else []
         if not earlier or not earlier[-1].packs:
@@ -269,23 +265,27 @@ class SubmittedSources:
         return EditedLaunch(launch, view, named, run.differing, run.entry.copies).launch
 
     async def mixed_versions_doubt(self, attempt: AttemptId, named: Sequence[SubmittedFile]) -> Doubt | None:
-        """Return a doubt if a restart or a retry gave a running fan-out other code than its finished items had."""
+        """Return a doubt if a restart or a retry gave a running fan-out other code than its other items got."""
         live = self._state.workflows.get(attempt.workflow)
         run = self._runs.get(attempt.workflow)
         if live is None or run is None or attempt.task in run.compared_tasks:
             return None
-        *earlier, current = run.entry.submissions
-        if not earlier or not current.packs or earlier[-1].packs == current.packs or not current.is_midway:
+        if not run.entry.submissions[-1].is_midway or not run.stored.packs:
             return None
         run.compared_tasks.add(attempt.task)
         task = live.tasks[attempt.task]
-        before = self.stored_at(live.row, current.since_ms - 1)
-        if before is None or task.row.work_queue or not any(item.state == "succeeded" for item in task.items):
+        if task.row.work_queue:
             return None
-        names, _ = await self._reader.read(
-            lambda: [file.name for file in named if before.text(visit(file.path)) != run.stored.text(file.path)]
-        )
-        text = f"its finished items ran an earlier version of {some(names or ())}; to run them again, retry the task"
+        used = _packs_at(run.entry.submissions, _start_times(task, attempt.item)) - {tuple(run.stored.packs), ()}
+        if not used:
+            return None
+        earlier = [StoredSet(self._store.path, packs) for packs in used]
+
+        def differs(file: SubmittedFile) -> bool:
+            return any(each.text(visit(file.path)) != run.stored.text(file.path) for each in earlier)
+
+        names, _ = await self._reader.read(lambda: [file.name for file in named if differs(file)])
+        text = f"some of its items ran an earlier version of {some(names or ())}; to run them again, retry the task"
         return new_doubt("kept_result", text) if names else None
 
     def note_exit(self, attempt: AttemptId) -> None:
@@ -360,6 +360,26 @@ def _upstream_periods(run: _Run, live: LiveWorkflow, name: str) -> list[tuple[in
     if run.entry.first_launch_at_ns and (vertex.spec.needs or vertex.producer or vertex.is_final):
         return [(run.entry.first_launch_at_ns, until_ns)]
     return []
+
+
+def _start_times(task: LiveTask, launched_item: int) -> Iterator[int]:
+    """Yield when each of the other items started, if it has succeeded or runs on."""
+    for index, item in enumerate(task.items):
+        if item.state == "succeeded":
+            yield (item.since_at_ms or task.row.opened_at_ms) - item.ran_ms
+        elif index != launched_item and item.live is not None and item.live.stop_cause is None:
+            yield item.live.admitted_at_ms
+
+
+def _packs_at(submissions: list[Submission], times_ms: Iterable[int]) -> set[tuple[str, ...]]:
+    """Return the stored files that were current at these times.
+
+    A time before the run was last reopened counts as that moment, because the retry itself has checked what it keeps.
+    """
+    first = max((index for index, each in enumerate(submissions) if not each.is_midway), default=0)
+    since_ms = [each.since_ms for each in submissions]
+    indexes = {max(bisect_right(since_ms, at_ms) - 1, first) for at_ms in times_ms}
+    return {tuple(submissions[index].packs) for index in indexes}
 
 
 def _earlier_attempt_at_ns(live: LiveWorkflow, attempt: AttemptId) -> int:
