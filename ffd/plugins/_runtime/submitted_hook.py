@@ -6,6 +6,7 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 
 | The journal shows                                                 | A replica that exits with 0                   |
 |-------------------------------------------------------------------|-----------------------------------------------|
+| An edited script that the hook cannot supply (`REFUSED`)          | Fails with the cause `input`                  |
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
 | Settings that a person or an unobserved program changed           | Gets a doubt                                  |
@@ -136,7 +137,7 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
     has_succeeded = exited.exit_code == 0 and not exited.signal
     unsupplied = paths.get(hook.REFUSED, [])
     if has_succeeded and not has_hook and BRANCHES not in paths:
-        unsupplied = paths.get(NAMED, []) + paths.get(IMPORTED, [])
+        unsupplied = unsupplied + paths.get(NAMED, []) + paths.get(IMPORTED, [])
     if unsupplied and not exited.kind:
         return replace(exited, kind="input", message=unsupplied_text(unsupplied), lost_input="")
 
