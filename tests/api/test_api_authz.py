@@ -307,6 +307,17 @@ def test_tokens_file_readable_by_other_users_is_rejected(tmp_path: Path) -> None
         TokenAuth(tmp_path / "none.toml")
 
 
+def test_tokens_are_rejected_while_other_users_can_change_the_file(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.toml"
+    write_tokens(path, ("ci", digest("x"), ["*"], False))
+    auth = TokenAuth(path)
+    path.chmod(0o666)
+    with pytest.raises(Unavailable):
+        asyncio.run(auth.authenticate("x", "remote"))
+    path.chmod(0o600)
+    assert asyncio.run(auth.authenticate("x", "remote")).name == "ci"
+
+
 def test_root_owned_tokens_file_may_be_group_readable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Kubernetes mounts secrets in a pod with these permissions."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)

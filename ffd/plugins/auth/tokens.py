@@ -191,11 +191,11 @@ class TokenAuth:
         try:
             with self._path.open("rb") as file:
                 status = os.fstat(file.fileno())
+                if stat.S_IMODE(status.st_mode) & forbidden_mode_bits(status.st_uid):
+                    raise WrongSettings(f"{self._path} is accessible to other users", hint=f"chmod 600 {self._path}")
                 stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
                 if stamp == self._stamp:
                     return
-                if stat.S_IMODE(status.st_mode) & forbidden_mode_bits(status.st_uid):
-                    raise WrongSettings(f"{self._path} is accessible to other users", hint=f"chmod 600 {self._path}")
                 if status.st_size > MAX_FILE_BYTES:
                     raise WrongSettings(f"{self._path} is larger than {MAX_FILE_BYTES} bytes")
                 content = file.read()
