@@ -7,6 +7,7 @@ direction.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -105,6 +106,8 @@ def check_metrics(values: dict[str, Any], limits: ApiLimits) -> dict[str, Any]:
         check_name(name, "metrics", limits)
         if not isinstance(value, int | float) and value not in NON_FINITE:
             raise Refusal(f"the metric {name!r} is not a number", field="metrics")
+        if isinstance(value, int) and abs(value) > sys.float_info.max:
+            raise Refusal(f"the metric {name!r} is too large for a 64-bit float", field="metrics")
     return values
 
 

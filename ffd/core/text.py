@@ -154,5 +154,7 @@ def quote(value: object, *, length: int = 40) -> str:
     if value is None:
         return "no value"
     if isinstance(value, int | float):
+        if isinstance(value, int) and value.bit_length() > 1_000:  # A float could not hold it.
+            return "a number with more than 300 digits"
         return str(value) if abs(value) < 1e30 else f"{value:.6g}"
     return "a map" if isinstance(value, dict) else "a list"

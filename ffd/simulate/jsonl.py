@@ -17,7 +17,6 @@ All errors are reported together, each with its line and column.
 
 from __future__ import annotations
 
-import math
 from array import array
 from collections.abc import Iterable
 from typing import Any
@@ -38,7 +37,7 @@ TRACE_FIELDS = ("at_s", "duration_s", "exit_code")
 IDENTITY_FIELDS = ("name", "project")
 _PROGRAM_FIELDS = frozenset({"run", "command", "call"})
 _decode = msgspec.json.Decoder().decode
-_encode = msgspec.msgpack.Encoder().encode
+_encode = msgspec.json.Encoder().encode
 
 
 def read_jsonl(lines: Iterable[str], filename: str, *, knows: bool = False) -> Workload:
@@ -166,7 +165,7 @@ class _TraceFields:
             self._add(path, f"`{path[-1]}` is required: set it to {description} in seconds")
         elif isinstance(value, bool) or not isinstance(value, int | float):
             self._add(path, f"expected a number of seconds, got {msgspec.json.encode(value).decode()[:40]}")
-        elif not (math.isfinite(value) and 0 <= value <= maximum):
+        elif not 0 <= value <= maximum:
             self._add(path, f"expected a number of seconds from 0 to {maximum:.0f}, got {value}")
         else:
             return round(value * 1_000)

@@ -487,6 +487,8 @@ async def test_task_calls_are_checked(tmp_path: Path) -> None:
         assert (await error_from(stub.SetOutput(tasks_pb2.SetOutputRequest(), metadata=good))).field == "outputs"
         too_many = emit(metrics_json=b'{"a":1,"b":2,"c":3}')
         assert (await error_from(stub.EmitMetrics(too_many, metadata=good))).field == "limits.metrics_count"
+        too_large = emit(metrics_json=b'{"a":%d}' % 10**400)
+        assert (await error_from(stub.EmitMetrics(too_large, metadata=good))).field == "metrics"
         non_numeric = emit(metrics_json=b'{"a":"high"}')
         assert (await error_from(stub.EmitMetrics(non_numeric, metadata=good))).field == "metrics"
         assert (await error_from(stub.Heartbeat(tasks_pb2.HeartbeatRequest(rank=-1), metadata=good))).field == "rank"

@@ -70,7 +70,7 @@ def test_json_that_cannot_be_stored_is_rejected(text: str) -> None:
     ("name", "value"),
     [
         ("s", 7), ("i", True), ("i", 7.0), ("i", 2**63), ("f", True), ("f", math.nan), ("f", math.inf), ("f", "7"),
-        ("b", 1), ("u", None),
+        ("b", 1), ("u", None), pytest.param("f", 10**400, id="f-huge"),
     ],
 )  # fmt: skip
 def test_json_of_the_wrong_type_produces_a_warning(name: str, value: Any) -> None:

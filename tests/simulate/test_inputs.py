@@ -149,6 +149,20 @@ def test_jsonl_accepts_any_name_but_rejects_a_json_array(tmp_path: Path) -> None
     assert "jq -c" in caught.value.faults[0].hint
 
 
+@pytest.mark.parametrize("number", [2**64, -(2**64), 10**400], ids=["large", "negative", "beyond floats"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        '{"at_s": N, "tasks": {"t": {"duration_s": 1}}}',
+        '{"at_s": 0, "tasks": {"t": {"duration_s": N}}}',
+        '{"at_s": 0, "tasks": {"t": {"duration_s": 1, "gang": N}}}',
+    ],
+)
+def test_jsonl_rejects_huge_integers(tmp_path: Path, line: str, number: int) -> None:
+    with pytest.raises(InvalidInput, match="1 error"):
+        read(tmp_path, "t.jsonl", line.replace("N", str(number)))
+
+
 def test_jsonl_duration_falls_back_to_the_task_environment(tmp_path: Path) -> None:
     text = '{"at_s": 0, "tasks": {"a": {"env": {"VIRTUAL_DURATION": "90s"}}, "b": {"duration_s": 1, "exit_code": 3}}}\n'
     workload = read(tmp_path, "t.jsonl", text)

@@ -199,7 +199,7 @@ def _convert(name: str, value: Any, declared: OutputType, is_text: bool) -> Any:
     parse = _READ_TEXT[declared] if is_text and isinstance(value, str) else _CHECK[declared]
     try:
         return parse(value)
-    except ValueError, msgspec.DecodeError, RecursionError:
+    except ValueError, OverflowError, msgspec.DecodeError, RecursionError:
         if value is None:
             raise OutputError(_NONE_WARNING.format(name), name, is_slip=True) from None
         text = repr(value)
