@@ -144,7 +144,9 @@ class Client(
 
         The two clients share one connection, so close only one of them.
         """
-        return type(self)(self._connection, project)
+        client = type(self)(self._connection, project)
+        client._submitter_env = self._submitter_env
+        return client
 
     async def aclose(self) -> None:
         """Close the connection. A later call reopens it."""

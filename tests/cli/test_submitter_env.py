@@ -10,12 +10,17 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+import anyio
 import pytest
 from support.doc_pages import PageRunner
+from support.e2e.staging import WAIT_S, daemon
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
+from ffd import connect
 from ffd.plugins.auth.tokens import add_token
+
+__all__ = ["daemon"]  # a fixture
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.safety]
 SHOW = ("--", "sh", "-c", 'echo "saw $TAG,$ONLY_FIRST"; test "$TAG" != bad')
@@ -64,6 +69,18 @@ def test_a_run_and_its_retries_inherit_from_their_own_terminals(user):
             assert f"saw {tag},\n" in ffd(user, "logs", "sh")
         assert "saw second,,mine\n" in ffd(user, "run", "w.yaml", TZ="second", TAG="mine")
     assert not list(user.home.glob("state/**/variables/*"))
+
+
+def test_a_client_for_another_project_sends_the_same_variables(daemon, tmp_path):
+    """The dashboard repeats a run through such a client."""
+
+    async def submit():
+        async with daemon.client() as client:
+            client._submitter_env = lambda: {"TAG": "mine"}
+            source = b"tasks: {t: {run: 'test \"$TAG\" = mine'}}"
+            return await client.in_project("other").submit(source, base_dir=str(tmp_path))
+
+    assert connect(daemon.address).run(anyio.run(submit).workflow).wait(WAIT_S).state == "succeeded"
 
 
 def test_a_retry_in_a_running_sweep_leaves_the_variables_of_all_trials(user):

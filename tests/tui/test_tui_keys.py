@@ -15,7 +15,7 @@ from support.tui.tui_driver import Driver, Open
 
 from ffd.cli.viewing import why
 from ffd.core.overview_pages import RackPage
-from ffd.core.pages import SAVED_STATE, AnswerPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
+from ffd.core.pages import SAVED_STATE, AnswerPage, Explain, NodePage, QuotaPage, RetryPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui.screens.frame import Frame
@@ -124,6 +124,20 @@ def test_suggested_quota_increase_applies_to_the_tenant_with_the_quota(dashboard
     assert client.calls == [("set_quota", "research", {"gpus": {"nominal": 3_232}})]
 
 
+def test_suggested_quota_increase_includes_the_root(dashboard: Open, client: FakeClient, monkeypatch) -> None:
+    what_if = replace(client.explain.what_ifs[0], changes=("quota.gpus=+32",))
+    client.explain = replace(client.explain, what_ifs=(what_if,))
+    quotas = [QuotaPage(tenant=tenant, resource="gpus", used=8, nominal=8) for tenant in ("/", "research")]
+    monkeypatch.setattr(client, "quotas", AsyncMock(return_value=quotas))
+
+    async def steps(driver: Driver) -> None:
+        for key in "w1y":
+            await driver.press(key)
+
+    run_steps(dashboard, steps)
+    assert client.calls == [("set_quota", tenant, {"gpus": {"nominal": 40}}) for tenant in ("/", "research")]
+
+
 @pytest.mark.parametrize("is_readonly", [True, False])
 def test_actions_are_hidden_without_permission(dashboard: Open, client: FakeClient, is_readonly: bool) -> None:
     if not is_readonly:
@@ -172,6 +186,17 @@ def test_the_cursor_stays_on_its_row(dashboard: Open, client: FakeClient) -> Non
         client.change()
         await driver.until("newer.1", "3 of 6")
         assert "Cancel etl-daily.311" in await driver.press("x")
+
+    run_steps(dashboard, steps)
+
+
+def test_the_screen_of_a_deleted_run_does_not_act_on_another(dashboard: Open, client: FakeClient) -> None:
+    async def steps(driver: Driver) -> None:
+        await driver.press("enter")
+        del client.pages[WorkflowPage][0]
+        client.change()
+        await driver.until("llm-pretrain.7 has been deleted")
+        assert "Cancel llm-pretrain.7" in await driver.press("x")
 
     run_steps(dashboard, steps)
 

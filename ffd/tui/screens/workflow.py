@@ -68,10 +68,22 @@ class WorkflowScreen(Frame):
         try:
             async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as updates:
                 async for page in updates:
-                    self.workflow = page.rows[0] if page.rows else self.workflow
+                    if page.rows and page.rows[0].id == self.workflow.id:
+                        self.workflow = page.rows[0]
+                    else:  # The list now starts with an older run.
+                        await self._say_if_deleted()
                     self.update_frame()
         except FfdError as error:
             self.show_error(error)
+
+    async def _say_if_deleted(self) -> None:
+        """Report that the run is gone, unless the list only leaves it out, as it does for another project."""
+        try:
+            await self.feed.ask(lambda client: client.get(str(self.workflow.id)))
+        except Refusal as refusal:
+            if refusal.code != "not_found":
+                raise
+            self.say(f"{self.workflow.handle} has been deleted")
 
     def facts(self) -> list[Part]:
         page = self.workflow
