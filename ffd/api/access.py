@@ -229,8 +229,7 @@ class Access(RequestContext, frozen=True):
         size = page_size(limit, self.limits)
         name = check_name(task, "task", self.limits)
         workflow = await self.locate(ref, project)
-        state_filter = {"state": state} if state else {}  # Older engines have no `state` argument.
-        return await self.engine.items(workflow, name, max(after, -1), size, history=history, **state_filter)
+        return await self.engine.items(workflow, name, max(after, -1), size, history=history, state=state)
 
     async def attempts(self, ref: str, project: str, task: str, item: int) -> list[AttemptId]:
         return await self.engine.attempts(
