@@ -12,6 +12,9 @@ moves goes in the direction in which a pass reads: from local log files to a jou
 workflow's log segments there, which are its *cold logs*. The second pass also lists each changed workflow again after
 copying it, and repeats the copy if it has changed again.
 
+A *unit* is what is listed again as a whole: one child of `runs`, or one workflow's cold logs. A workflow is *settled*
+if it ended before the first pass began. No task can then have deleted a file that only the first pass has found.
+
 A backup without blobs does not read the blob store, but repeats the previous backup's blobs in its index. They stay
 restorable and reusable, even after every backup that read them has been deleted.
 """

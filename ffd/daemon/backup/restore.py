@@ -7,6 +7,10 @@ interrupted at any point, and then be repeated:
 2. Create the file `restoring`, which keeps daemons from starting.
 3. Add the missing blobs, workflow directories and keys. Each appears whole or not at all.
 4. Replace the database, record the restore in it, and delete `restoring`.
+
+`head` is the latest commit of the database that is there now. Its number is 0 if the database is empty, and it is None
+if the database is unreadable. Only an empty one is replaced without `--replace`. A plan `is_foreign` if another
+database has used `runs` last. Directories with the same IDs then may belong to other workflows.
 """
 
 from __future__ import annotations
