@@ -44,7 +44,7 @@ def wall_s(program: Callable[[int], bytes]) -> float:
     poller = log_pipes.Poller()
     pipes = log_pipes.LogPipes(poller)
     with tempfile.NamedTemporaryFile() as log:
-        writer = pipes.open(log.name)
+        writer = pipes.open(log.name, {})
         started_s = time.monotonic()
         if not (pid := os.fork()):
             for step in range(WRITES_COUNT):
@@ -61,7 +61,7 @@ def wall_s(program: Callable[[int], bytes]) -> float:
 def write_cpu_us(program: Callable[[int], bytes]) -> float:
     pipes = log_pipes.LogPipes(log_pipes.Poller())
     with tempfile.NamedTemporaryFile() as log:
-        writer = pipes.open(log.name)
+        writer = pipes.open(log.name, {})
         (reader,) = pipes.logs
         started_s = time.process_time()
         for step in range(WRITES_COUNT):

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property, lru_cache
 
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
+KEY_NAMES = "_FFD_KEY_NAMES"  # This variable lists the inherited variables that hold keys, such as HF_TOKEN.
 LOG_MASK = b"***"
 OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Must match `outputs.SECRET_MASK`.
 # A secret that is a short word, such as `research`, also occurs in ordinary values such as `/data/research/x`. In an
@@ -63,6 +64,11 @@ def json_strings(value: str) -> list[str]:
 def secret_values(env: Mapping[str, str]) -> list[str]:
     """Return the values of the variables that $FFD_SECRET_NAMES lists."""
     return [env[name] for name in env.get("FFD_SECRET_NAMES", "").split(",") if name in env]
+
+
+def inherited_keys(env: Mapping[str, str]) -> list[str]:
+    """Return the values of the variables that `KEY_NAMES` lists. They are masked in the log, but not in outputs."""
+    return [env[name] for name in env.get(KEY_NAMES, "").split(",") if name in env]
 
 
 def log_masker(values: Sequence[str], token: str = "") -> Masker:

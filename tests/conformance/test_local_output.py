@@ -99,7 +99,7 @@ def test_replicas_can_outnumber_the_descriptor_limits(tmp_path: Path, monkeypatc
 def test_output_that_cannot_be_written_is_reported_in_the_log(tmp_path: Path) -> None:
     log, pipes = tmp_path / "log", log_pipes.LogPipes(log_pipes.Poller())
     log.symlink_to("/dev/full")
-    writer = pipes.open(str(log))
+    writer = pipes.open(str(log), {})
     os.write(writer, b"lost\n")
     pipes.drain(str(log))
     log.unlink()
@@ -145,7 +145,7 @@ async def test_filter_that_never_finishes_is_killed_and_delays_no_other_replica(
 def test_burst_of_non_blocking_writes_fits_in_the_pipe(tmp_path: Path) -> None:
     pipes = log_pipes.LogPipes(log_pipes.Poller())
     (log := tmp_path / "log").touch()
-    writer = pipes.open(str(log))
+    writer = pipes.open(str(log), {})
     os.set_blocking(writer, False)
     os.write(writer, bytes(1_000_000))
     os.close(writer)

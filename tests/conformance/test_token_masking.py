@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 from base64 import urlsafe_b64encode
 from pathlib import Path
@@ -69,3 +70,24 @@ def test_a_local_task_has_its_token_but_its_log_does_not(
     exited = asyncio.run(run(world, launch_of(A, script="echo ${#FFD_TOKEN}; env | grep ^FFD_TOKEN= >&2; exit 1")))
     assert log_of(world).decode() == f"{len(token)}\nFFD_TOKEN={masked(token)}\n"
     assert masked(token) in str(exited.tail)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("leftover", ["", "sleep 600 &"])
+@pytest.mark.parametrize("copier", ["supervisor", "mask_secrets"])
+def test_a_local_task_has_its_inherited_keys_but_its_log_does_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copier: str, leftover: str
+) -> None:
+    if copier == "mask_secrets":
+        monkeypatch.setattr(supervisor_client, "read_capacity", lambda root: 0)
+    terminal = {"HF_TOKEN": "hf_madeup0123456789", "DB_URL": "pg://ana:hunter22@db", "SORT_KEY": "timestamp"}
+    script = f"""{leftover}
+        printf %s "${{HF_TOKEN:0:7}}"; sleep 0.1; echo "${{HF_TOKEN:7}}" ${{#HF_TOKEN}} $DB_URL hunter22 $SORT_KEY
+        echo word=hunter22 > "$FFD_OUTPUT"; printf hf_m; exit 1"""
+    launch = launch_of(A, script=script, submitter_env={**terminal, "PATH": os.defpath}, inheritance="all")
+    world = LocalWorld(tmp_path)
+    exited = asyncio.run(run(world, launch))
+    assert log_of(world).decode() == "*** 19 *** *** timestamp\nhf_m"
+    assert str(exited.tail).endswith("hf_m")
+    assert exited.outputs == (("word", "hunter22"),)

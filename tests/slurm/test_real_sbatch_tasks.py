@@ -169,6 +169,17 @@ def test_a_key_from_env_reaches_the_job_but_not_its_log_or_definition(user):
 
 
 @pytest.mark.full
+@pytest.mark.safety
+def test_an_inherited_key_reaches_the_job_but_not_its_log(user):
+    key = "hf_madeup0123456789"
+    directory = project(user, "inherits", {"job": 'echo $HF_TOKEN >out/key; echo "Using $HF_TOKEN"\n'})
+    command = ("ffd", "run", "--sbatch", "--name", "inherits", "--", "job.sh")
+    user.cluster.run(*command, env=user.env | {"HF_TOKEN": key}, cwd=directory)
+    assert results(directory) == {"out/key": f"{key}\n"}
+    assert "Using ***" in user.ffd("logs", "inherits")
+
+
+@pytest.mark.full
 def test_a_job_that_requeues_itself_is_one_attempt(user):
     plain = project(user, "plain", {"job": REQUEUE})
     ours = project(user, "ours", {"job": REQUEUE})

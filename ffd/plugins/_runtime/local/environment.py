@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 from hashlib import sha256
 
 from ffd._portable.shell_files import load_shell
+from ffd.core.key_variables import can_hold_key, is_key
 from ffd.core.packed_env import INHERITS_ENV_IN_SHELL
 from ffd.host.atomic_file import replace_file
 from ffd.host.variables import inheritable
@@ -15,10 +17,18 @@ from ffd.host.variables import inheritable
 APPTAINER_PREFIXES = ("APPTAINER_", "SINGULARITY_")
 SRUN = load_shell(__file__, "srun.sh", INHERITS_ENV=INHERITS_ENV_IN_SHELL)
 
+_can_hold_key = lru_cache(maxsize=4_096)(can_hold_key)  # Each replica inherits the same names.
+
 
 def whole_environment(credential_variables: Collection[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return what a task may inherit: all inheritable variables except `credential_variables`."""
     return {name: value for name, value in inheritable(environ).items() if name not in credential_variables}
+
+
+def inherited_key_names(inherited: Mapping[str, str], env: Mapping[str, str]) -> list[str]:
+    """Return the names of the `inherited` variables that hold keys, and that the task's `env` has not replaced."""
+    names = filter(_can_hold_key, inherited)
+    return [name for name in names if env.get(name) == inherited[name] and is_key(name, inherited[name])]
 
 
 def sbatch_variables(cwd: str, cpu_millis: int) -> dict[str, str]:

@@ -4,8 +4,8 @@
 
 A program may reopen its output by name, as `echo text > /dev/stderr` does. That would truncate a file, but has no
 effect on a pipe. The supervisor outlives the daemon, so the copying continues while no daemon is running. It masks task
-tokens on the way, because a program such as `env` prints them, and reading a log must give no right to write. It
-also *thins* progress bars, which means that it drops most of their redraws.
+tokens and inherited keys on the way, because a program such as `env` prints them, and reading a log must give no other
+right. It also *thins* progress bars, which means that it drops most of their redraws.
 
 After `exec > >(tee train.log)`, a script's output passes through a filter, which the script does not wait for. Killing
 the leftover processes at once would lose the last lines, so a filter first gets `FILTER_WAIT_S` to finish. A job
@@ -28,15 +28,15 @@ import select
 import stat
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
     from ffd._portable import progress_bars
-    from ffd._portable.masker import TokenMasker
+    from ffd._portable.masker import Masker, inherited_keys, log_masker
 else:  # The script that imports this module has no package.
     import progress_bars
-    from masker import TokenMasker
+    from masker import Masker, inherited_keys, log_masker
 
 # A supervisor that masks what it copies keeps this file locked. It holds the number of pipes that it can open.
 CAPACITY_FILE = "warden-1.masked-pipes"
@@ -73,7 +73,7 @@ class LogPipes:
         self.logs: dict[int, str] = {}  # the read end of each pipe -> the path of its log
         self.lost_bytes: dict[str, int] = {}  # by log, all output that could not be written
         self._readers: dict[str, int] = {}
-        self._maskers: dict[int, TokenMasker] = {}  # by pipe
+        self._maskers: dict[int, Masker] = {}  # by pipe
         self._thinners: dict[int, progress_bars.BarThinner] = {}  # by pipe
         self._holding: set[int] = set()  # the pipes whose thinner may hold output back
         self.release_at_s = math.inf  # the monotonic time at which `release_held_output` has work
@@ -81,10 +81,10 @@ class LogPipes:
         self._large: set[int] = set()
         self._poller = poller
 
-    def open(self, log: str, token: str = "") -> int:
+    def open(self, log: str, env: Mapping[str, str]) -> int:
         """Create a pipe to `log`, and return its write end. The caller passes that to a replica and then closes it.
 
-        `token` is the replica's task token.
+        `env` is the replica's environment, which has the values to mask.
         """
         reader, writer = os.pipe()
         try:
@@ -96,7 +96,7 @@ class LogPipes:
             os.close(writer)
             raise
         self.logs[reader], self._readers[log] = log, reader
-        self._maskers[reader] = TokenMasker(token)
+        self._maskers[reader] = log_masker(inherited_keys(env), env.get("FFD_TOKEN", ""))
         self._thinners[reader] = progress_bars.BarThinner()
         if len(self._large) < LARGE_PIPES_COUNT and hasattr(fcntl, "F_SETPIPE_SZ"):
             with contextlib.suppress(OSError):
@@ -129,13 +129,19 @@ class LogPipes:
                 self._thin_and_append(reader, b"")
 
     def drain(self, log: str) -> None:
-        """Copy all that has been printed to `log` so far."""
+        """Copy all that has been printed to `log` so far, except for what may be the start of a key."""
         reader = self._readers.get(log)
         for _ in range(DRAIN_READS_COUNT):
             if reader is None or not self.copy(reader):
                 break
         if reader is not None and reader in self._holding:
             self._append(reader, self._thinners[reader].flush())
+
+    def finish(self, log: str) -> None:
+        """Copy all that has been printed to the log of a replica that has ended, even if its pipe is still open."""
+        self.drain(log)
+        if (reader := self._readers.get(log)) is not None:
+            self._flush(reader)
 
     def add_line(self, log: str, line: str) -> None:
         """Append a line of ffd's own to `log`, after all that has been printed so far. A full disk drops the line."""
@@ -152,9 +158,14 @@ class LogPipes:
             self._holding.add(reader)
             self.release_at_s = min(self.release_at_s, now_s + progress_bars.POLL_S)
 
+    def _flush(self, reader: int) -> None:
+        """Append what the masker and the thinner hold back."""
+        data = self._thinners[reader].flush() + self._maskers[reader].finish()
+        if data or reader in self._unmentioned_bytes:
+            self._append(reader, data)
+
     def _close(self, reader: int) -> None:
-        if reader in self._holding or reader in self._unmentioned_bytes:
-            self._append(reader, self._thinners[reader].flush())
+        self._flush(reader)
         self._poller.unregister(reader)
         os.close(reader)
         self._readers.pop(self.logs.pop(reader), None)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
     from ffd._portable import process_tree, progress_bars
-    from ffd._portable.masker import Masker, log_masker, mask_file, secret_values
+    from ffd._portable.masker import Masker, inherited_keys, log_masker, mask_file, secret_values
     from ffd.plugins._runtime.local import log_pipes
 else:  # A script has no package.
     sys.path.append(os.path.dirname(os.path.abspath(__file__)))
@@ -32,7 +32,7 @@ else:  # A script has no package.
     import log_pipes
     import process_tree
     import progress_bars
-    from masker import Masker, log_masker, mask_file, secret_values
+    from masker import Masker, inherited_keys, log_masker, mask_file, secret_values
 
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
@@ -78,7 +78,7 @@ def main(program: str, *argv: str) -> None:
         signal.signal(number, signal.SIG_IGN)
     processes = process_tree.ProgramProcesses(pid)
     signal.signal(signal.SIGTERM, lambda *_: processes.note_sigterm())
-    log = Log(log_masker(values, os.environ.get("FFD_TOKEN", "")))
+    log = Log(log_masker([*values, *inherited_keys(os.environ)], os.environ.get("FFD_TOKEN", "")))
     code = _copy_until_exit(pid, pipe, wakeup, log)
     processes.note_exit(code)
     # During a stop, the program's other processes still get their grace period, and their output is copied.

@@ -66,6 +66,7 @@ class Record(msgspec.Struct):
         doubt: The reason to suspect that another job writes to this job's output files, or "".
         submitted: The IDs of the jobs that the script has submitted, according to its output.
         keys: The submitter's keys, which must be masked even if a later daemon copies the job's output.
+        inherited_keys: The keys among the inherited variables, which are masked in the log but not in outputs.
     """
 
     attempt: AttemptId
@@ -77,6 +78,7 @@ class Record(msgspec.Struct):
     doubt: str = ""
     submitted: list[str] = []
     keys: list[str] = []
+    inherited_keys: list[str] = []
 
 
 @dataclass
@@ -111,7 +113,8 @@ class ScriptJob:
         self._own_prefix = f"{context.own_dir}/{attempt.path().replace('/', '.')}"
         self._shared_prefix = replica_path(context.runs_dir, attempt, 0)
         self._submission = Submission(self._own_prefix)
-        self._log = JobLog(attempt, context.disk, record.positions, record.submitted, record.keys)
+        self._log_keys = [*record.keys, *record.inherited_keys]
+        self._log = JobLog(attempt, context.disk, record.positions, record.submitted, self._log_keys)
         self._launch: Launch | None = None
         self._credentials: Credentials = dict
         self._has_request = asyncio.Event()
@@ -231,7 +234,9 @@ class ScriptJob:
         for path in launch.submitted.copied if launch.submitted else ():
             await self._log.note(older_text_notice(path))
         self.record.metrics = setup.metrics
-        self.record.keys[:] = launch.secret_values.values()
+        self.record.keys = list(launch.secret_values.values())
+        self.record.inherited_keys = setup.inherited_keys
+        self._log_keys[:] = [*self.record.keys, *setup.inherited_keys]
         await self._save()
         return setup
 

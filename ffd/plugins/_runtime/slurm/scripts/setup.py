@@ -13,7 +13,7 @@ from ffd.core.packed_env import without_entries
 from ffd.host.atomic_file import replace_file
 from ffd.host.variables import slurm_settings
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local.environment import whole_environment
+from ffd.plugins._runtime.local.environment import inherited_key_names, whole_environment
 from ffd.plugins._runtime.local.prepare import expand_self_references, replica_path, run_dir_of
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 
@@ -21,13 +21,15 @@ from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 class Setup(NamedTuple):
     """The arguments, directory and variables with which sbatch runs.
 
-    `metrics` has the task's settings for reading metrics, such as its TensorBoard directory.
+    `metrics` has the task's settings for reading metrics, such as its TensorBoard directory. `inherited_keys` are the
+    values to mask in the log, besides the task's secrets.
     """
 
     arguments: tuple[str, ...]
     directory: str
     variables: dict[str, str]
     metrics: dict[str, Any]
+    inherited_keys: list[str]
 
 
 def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str]) -> Setup:
@@ -49,8 +51,8 @@ def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str])
         raise Unstartable(f"the working directory {directory} does not exist on this machine")
 
     environ = launch.submitter_env or os.environ
-    variables = whole_environment(credential_variables, environ) | slurm_settings(environ)
-    variables |= expand_self_references(launch, variables)
+    inherited = whole_environment(credential_variables, environ) | slurm_settings(environ)
+    variables = inherited | expand_self_references(launch, inherited)
     variables |= launch.secret_values
     variables |= launch.identity()
     variables |= {"PWD": directory, "FFD_OUTPUT": f"{prefix}.output", "FFD_RUN_DIR": run_dir}
@@ -59,7 +61,8 @@ def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str])
     variables = without_entries(variables, "inherit_env")
     if "\0" in "".join((*launch.argv, *variables.values())):
         raise Unstartable("an argument or a variable contains a NUL character")
-    return Setup(_arguments(launch, prefix), directory, variables, _metrics(launch, directory, variables))
+    keys = [variables[name] for name in inherited_key_names(inherited, variables)]
+    return Setup(_arguments(launch, prefix), directory, variables, _metrics(launch, directory, variables), keys)
 
 
 @cache
