@@ -118,6 +118,7 @@ def test_queued_tasks_run_the_submitted_text(daemon):
     for task, run in zip(forms, runs, strict=True):
         assert set(printed(daemon, run)) == {"old"}, task
         assert "changed after submission; this task runs the submitted text" in ffd(daemon, "logs", run.handle)
+    assert "needs `env FFD_CURRENT_FILES=1 python`" in ffd(daemon, "logs", runs[-1].handle)
     eventually(lambda: not list(Path().rglob(".ffd-*")))
     # No bytecode of the submitted text is left for the edited files.
     assert set(printed(daemon, submit(daemon, {"t": forms[0]}))) == {"new"}
