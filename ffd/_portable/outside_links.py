@@ -14,7 +14,7 @@ import os
 import stat
 
 from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.credential_files import is_credential
+from ffd._portable.credential_files import has_credentials, is_credential
 
 SYSTEM_DIRECTORIES = ("/dev", "/etc", "/private/etc", "/proc", "/run", "/sys", "/var/run")  # /run has pods' tokens.
 TOKEN_NAMES = ("token", "stored_tokens")  # Hugging Face keeps them in its cache.
@@ -31,14 +31,24 @@ def may_follow(link: str, own_directory: str = "", below: str = "") -> bool:
         link_owner = os.lstat(link).st_uid
     except OSError:
         return False
-    if not stat.S_ISREG(status.st_mode) or link_owner not in (os.geteuid(), status.st_uid):
+    if not stat.S_ISREG(status.st_mode):  # Reading a device or a pipe may never end.
         return False
+    if link_owner not in (os.geteuid(), status.st_uid):  # Another user could make the task publish its owner's file.
+        return False
+
+    # A file that only its owner can read is private. In the task's own directory, that is true of ordinary files too.
     is_own = bool(own_directory) and is_inside(target, os.path.realpath(own_directory))
     if not (is_own or status.st_mode & (stat.S_IRGRP | stat.S_IROTH)) or not os.access(target, os.R_OK):
         return False
+
+    # Only the path below the common ancestor counts, because the artifact may itself be in /run or a hidden directory.
     common = os.path.commonpath((os.path.realpath(os.path.dirname(link)), target))
     if any(is_inside(target, each) and not is_inside(common, each) for each in SYSTEM_DIRECTORIES):
         return False
     names = os.path.relpath(target, common).split("/")
     is_hidden = any(name.startswith(".") and name != ".cache" for name in names)  # as in a volume of a pod's secrets
-    return not (is_hidden or any(map(is_credential, names)) or names[-1] in TOKEN_NAMES)
+    if is_hidden or any(map(is_credential, names)) or names[-1] in TOKEN_NAMES:
+        return False
+
+    # The content of a file such as `prod.env` decides. Either the link or its target can have that name.
+    return not (has_credentials(target) or has_credentials(link))
