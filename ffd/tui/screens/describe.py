@@ -52,15 +52,16 @@ class Describe(Report):
         self.run_worker(self._follow_links())
 
     async def _follow_links(self) -> None:
+        ended_page = None  # the ended subject whose logs have been searched; a retry changes it
         while True:
             await self._is_on_top.wait()
             await self.feed.until_live()
-            is_final = self.found is not None and self.is_final(self.found)
-            with suppress(FfdError):  # `find` shows the same error
-                self._links = await self.feed.ask(self._find_links)
-                self.tick()
-                if is_final:
-                    return
+            found = self.found
+            if found is None or found[0] != ended_page:
+                with suppress(FfdError):  # `find` shows the same error
+                    self._links = await self.feed.ask(self._find_links)
+                    self.tick()
+                    ended_page = found[0] if found is not None and self.has_ended(found) else None
             await asyncio.sleep(LINKS_INTERVAL_S)
 
     async def _find_links(self, client: Client) -> TrackerLinks:
@@ -91,7 +92,7 @@ class Describe(Report):
                 return task, [] if task.fanout else await client.items(ref, name, limit=1, history=True)
         raise Refusal(f"the workflow has no task named {name}", code="not_found")
 
-    def is_final(self, found: Any) -> bool:
+    def has_ended(self, found: Any) -> bool:
         return found[0].state in TERMINAL
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 POLL_INTERVAL_S = 2.0
+ENDED_INTERVAL_S = 15.0  # once all the runs have ended, since a retry can start them again
 IDLE_FACTOR = 10  # the pause is at least this many times as long as the last request, to spare the daemon
 POINTS_COUNT = 1_000  # per series
 MAX_SERIES_COUNT = 256  # per workflow; the rest of a larger sweep is not fetched
@@ -51,7 +52,7 @@ class Found(NamedTuple):
     names: list[str]
     refs: list[str]  # with handles instead of IDs
     warnings: list[str]
-    is_final: bool
+    has_ended: bool
 
 
 async def _distinct_names(client: Client, target: refs.Target, names: Sequence[str]) -> list[str]:
@@ -157,7 +158,7 @@ class Metrics(Frame):
         while True:
             await self._is_on_top.wait()
             self._changed.clear()
-            began_ms, is_final = self.dashboard.now_ms(), False
+            began_ms = self.dashboard.now_ms()
             try:
                 found = await self.feed.ask(self._find)
             except FfdError as error:
@@ -165,14 +166,15 @@ class Metrics(Frame):
                 if self._found is None:
                     self._chart.show([], error.message)
             else:
-                self._found, is_final = found, found.is_final
+                self._found = found
                 if found.names and self._metric not in found.names:
                     self._metric = found.names[0]
                     continue
                 self._draw()
-            pause_s = max(POLL_INTERVAL_S, IDLE_FACTOR * (self.dashboard.now_ms() - began_ms) / 1_000)
+            interval_s = ENDED_INTERVAL_S if self._found and self._found.has_ended else POLL_INTERVAL_S
+            pause_s = max(interval_s, IDLE_FACTOR * (self.dashboard.now_ms() - began_ms) / 1_000)
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), None if is_final else pause_s)
+                await asyncio.wait_for(self._changed.wait(), pause_s)
 
     async def _find(self, client: Client) -> Found:
         workflows, pages, names = [], [], [self._metric]

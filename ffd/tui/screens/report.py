@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 POLL_INTERVAL_S = 5.0
+ENDED_INTERVAL_S = 15.0
 
 
 class Report(Frame):
@@ -49,6 +50,10 @@ class Report(Frame):
         """Return whether the fetched data can no longer change, so that polling can stop."""
         return False
 
+    def has_ended(self, found: Any) -> bool:
+        """Return whether only a retry can change the fetched data, so that polling can slow down."""
+        return False
+
     def on_mount(self) -> None:
         self.run_worker(self._follow())
 
@@ -63,7 +68,11 @@ class Report(Frame):
                         [state_styles.line((error.message, state_styles.WARNING)), state_styles.line(error.hint)]
                     )
             self.tick()
-            await asyncio.sleep(POLL_INTERVAL_S)
+            if self.found is not None and self.has_ended(self.found):
+                await asyncio.sleep(ENDED_INTERVAL_S)
+                await self._is_on_top.wait()
+            else:
+                await asyncio.sleep(POLL_INTERVAL_S)
 
     def tick(self) -> None:
         if self.found is not None:

@@ -72,7 +72,7 @@ class Why(Report):
         self._asked_at_s = time.monotonic()
         return page
 
-    def is_final(self, found: Explain) -> bool:
+    def has_ended(self, found: Explain) -> bool:
         return found.state in TERMINAL
 
     def _remedies(self) -> dict[int, Remedy]:

@@ -272,7 +272,7 @@ class Outputs(WorkflowScreen, Report):
     async def find(self, client: Client) -> list[TaskPage]:
         return [page async for page in client.all_tasks(str(self.workflow.id)) if page.outputs]
 
-    def is_final(self, found: Any) -> bool:
+    def has_ended(self, found: Any) -> bool:
         return self.workflow.state in TERMINAL
 
     def text(self, found: Any, now_ms: int) -> Sequence[Text]:
