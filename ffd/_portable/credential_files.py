@@ -44,7 +44,8 @@ _ASSIGNMENT = re.compile(r"""^[ \t]*(?:export[ \t]+)?([\w./:@-]+)[ \t]*=[ \t]*["
 _KEY_SETTING = re.compile(
     r"(?:API[_-]?KEY|SECRET|PASSWORD|PASSWD|PASSPHRASE)[_-]?\d{0,3} .{6}"
     r"|(?:TOKEN|KEY|_PAT|_PASS|\b_auth)[_-]?\d{0,3} .{16}"
-    r"|(?:URL|URI|DSN|PROXY|ENDPOINT) .*?://[^/:]*:[^/$]+@",
+    r"|(?:URL|URI|DSN|PROXY|ENDPOINT|FIND_LINKS|MIRROR|\bUV_\w*INDEX) .*?"
+    r"(?:://[^/:]*:[^/$]+@|(?-i:https?://(?=[a-z._-]*[A-Z0-9])[\w.=-]{16,}:?@))",
     re.IGNORECASE,
 )
 

@@ -26,7 +26,8 @@ OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Mus
 ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
 WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
 _URL_ESCAPE_START = re.compile(rb"%(?=[0-9A-Fa-f]{2})")
-_URL_PASSWORD = re.compile(r"://[^\s/:]*:([^\s/]+)@")
+# A URL's password, or a token in place of the user's name. Must match `core.key_variables`.
+_URL_PASSWORD = re.compile(r"://[^\s/:]*:([^\s/]+)@|https?://(?=[a-z._-]*[A-Z0-9])([\w.=-]{16,}):?@")
 _STRING_OR_MASKED_NUMBER = rb'("[^"\\]*(?:\\.[^"\\]*)*")|(?<![\w.+-])(?:[\w.+-]*%s)+[\w.+-]*' % re.escape(OUTPUT_MASK)
 TOKEN_ANCHOR_CHARS = 24  # Base64 for `{"iss":"ffd","aud"`, or for `{"aud":["ffd.task"` in the token of a pod
 MAX_TOKEN_BYTES = 8 << 10
@@ -56,7 +57,7 @@ def json_strings(value: str) -> list[str]:
     with contextlib.suppress(ValueError, RecursionError):
         json.loads(value, object_pairs_hook=collect)
     strings = [string.encode(errors="replace").decode() for string in strings]  # JSON allows unpaired surrogates
-    for password in [password for text in (value, *strings) for password in _URL_PASSWORD.findall(text)]:
+    for password in ["".join(groups) for text in (value, *strings) for groups in _URL_PASSWORD.findall(text)]:
         strings += (password, _url_decode(os.fsencode(password)).decode(errors="replace"))
     return strings
 

@@ -55,7 +55,7 @@ REQUIREMENTS_COUNT, REQUIREMENT_CHARS = 200, 500  # for a list; longer requireme
 ARCHITECTURE_LABEL = "kubernetes.io/arch"
 # The variables of a task that affect which interpreter and packages uv finds.
 _UV_VARIABLE = re.compile(r"UV_\w+|PATH|LD_LIBRARY_PATH|NETRC|SSL_CERT_(FILE|DIR)|(?i:(https?|all|no)_proxy)")
-_INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_EXTRA_INDEX_URL", "UV_FIND_LINKS", "UV_INDEX", "UV_INDEX_URL")
+INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_EXTRA_INDEX_URL", "UV_FIND_LINKS", "UV_INDEX", "UV_INDEX_URL")
 _VERSION = re.compile(r"3\.(9|[1-9]\d)(\.\d{1,3})?t?", re.ASCII)
 _EXTRA = re.compile(r"[A-Za-z0-9]([\w.-]{0,98}[A-Za-z0-9])?", re.ASCII)
 
@@ -211,7 +211,7 @@ def _architecture(task: Task) -> tuple[tuple[str, str], ...]:
 
 def _secret_indexes(task: Task) -> list[str]:
     """Return which secrets have the URLs of the task's indexes. Another secret may stand for other packages."""
-    return [f"{name} from secret {task.secrets[name]}" for name in _INDEX_VARIABLES if name in task.secrets]
+    return [f"{name} from secret {task.secrets[name]}" for name in INDEX_VARIABLES if name in task.secrets]
 
 
 def _uv_variables(task: Task) -> dict[str, Text]:

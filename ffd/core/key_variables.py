@@ -20,10 +20,10 @@ MIN_AMBIGUOUS_KEY_CHARS: Final = 16  # `SORT_KEY=timestamp` and `EOS_TOKEN=<|end
 _KEY_NAME: Final = re.compile(  # Group 1 has the endings that always mean a credential.
     r"(?:(API[_-]?KEY|SECRET|PASSWORD|PASSWD|PASSPHRASE)|TOKEN|KEY|_PAT|_PASS)[_-]?\d{0,3}\Z", re.IGNORECASE
 )
-# Variables such as UV_INDEX_URL are excluded, because their values identify a Python environment. As keys, different
-# submitters' values would all become `@submitter/UV_INDEX_URL`, and their environments would look the same.
-_ADDRESS_NAME: Final = re.compile(r"(?!UV_).*(?:URL|URI|DSN|PROXY|ENDPOINT)", re.IGNORECASE)
-_URL_PASSWORD: Final = re.compile(r"://[^\s/:]*:([^\s/]+)@")  # as in `_portable.masker`, which the core cannot import
+_ADDRESS_NAME: Final = re.compile(r".*(?:URL|URI|DSN|PROXY|ENDPOINT|FIND_LINKS|MIRROR)|UV_\w*INDEX", re.IGNORECASE)
+# A password, or a token in place of the user's name: long, and with a digit or a capital, unlike `our-organization`.
+# `_portable.masker`, which the core cannot import, has the same pattern.
+_URL_PASSWORD: Final = re.compile(r"://[^\s/:]*:([^\s/]+)@|https?://(?=[a-z._-]*[A-Z0-9])([\w.=-]{16,}):?@")
 
 
 def is_key_name(name: str) -> bool:
@@ -47,8 +47,11 @@ def is_key(name: str, value: str) -> bool:
 
 
 def url_passwords(text: str) -> list[str]:
-    """Return the passwords of the URLs in a string, such as `pw` for `postgres://ana:pw@db/runs`."""
-    return _URL_PASSWORD.findall(text)
+    """Return the passwords of the URLs in a string, such as `pw` for `postgres://ana:pw@db/runs`.
+
+    A token without a user's name, as in `https://TOKEN@github.com/a/b`, counts as a password.
+    """
+    return [password or token for password, token in _URL_PASSWORD.findall(text)]
 
 
 def submitter_reference(name: str) -> str:

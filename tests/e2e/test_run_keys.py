@@ -93,6 +93,29 @@ def test_a_url_with_a_password_is_a_key(users: dict[str, User]) -> None:
     assert "madeup" not in seen
 
 
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "REPO_URL=git+https://ghp_madeup0123456789@x.test/r",
+        "SENTRY_DSN=https://madeup0123456789:@x.test/1",
+        "UV_INDEX_URL=https://ana:madeup@x.test/simple",
+        "UV_INDEX=a=https://x.test/simple b=https://ana:madeup@y.test/simple",
+        "UV_DEFAULT_INDEX=https://ana:madeup@x.test/simple",
+        "PIP_FIND_LINKS=https://ana:madeup@x.test/wheels",
+        "UV_PYTHON_INSTALL_MIRROR=https://ana:madeup@x.test/python",
+    ],
+)
+def test_a_url_with_a_token_and_the_login_of_an_index_are_keys(users: dict[str, User], variable: str) -> None:
+    printed = users["ana"]("run", "--print", "--env", variable, *job("login")).stdout
+    assert "@submitter" in printed and "madeup" not in printed
+
+
+def test_a_log_masks_the_token_of_a_url(users: dict[str, User]) -> None:
+    script = 'echo "$REPO_URL" | tr /@ "  "'
+    users["ana"].run("--env", "REPO_URL=https://ghp_madeup0123456789@x.test/r", *job("token", script))
+    assert "*** x.test" in users["bo"]("logs", "token.1").stdout
+
+
 def test_other_variables_stay_in_the_file(users: dict[str, User]) -> None:
     variables = (
         "SORT_KEY=timestamp",
@@ -100,6 +123,9 @@ def test_other_variables_stay_in_the_file(users: dict[str, User]) -> None:
         "DATA_KEY=datasets/imagenet/{part}",
         "MODE=" + "x" * 20,
         "BASE_URL=https://ana@x.test:8443/v1",
+        "REPO_URL=https://a-long-organization@x.test/r",
+        "DATA_URL=abfss://imagenet-2012-train@x.test/a",
+        "UV_INDEX=https://x.test/simple",
         "RENDER_PASS=diffuse",
     )
     options = [word for variable in variables for word in ("--env", variable)]

@@ -265,10 +265,28 @@ def test_a_settings_file_is_refused_only_if_it_sets_a_key(tmp_path: Path, name: 
 
 def test_a_settings_file_has_the_same_keys_as_the_environment(tmp_path: Path) -> None:
     endings = ("API_KEY", "apikey", "SECRET", "PASSWORD_2", "PASSWD", "PASSPHRASE", "TOKEN", "KEY", "PAT", "PASS")
-    for ending in (*endings, "URL", "URI", "DSN", "PROXY", "ENDPOINT", "TOKENS", "KEY_FILE"):
-        for value in ("x" * 5, "x" * 6, "x" * 15, "x" * 16, "s3://ana:pw@host", "s3://host:9/a@b"):
-            write(tmp_path, "a.env", content=f"MY_{ending}={value}\n")
-            assert bool(Tree(str(tmp_path)).key_files) == is_key(f"MY_{ending}", value), (ending, value)
+    users = ("x" * 16, "x" * 14 + "1", "x" * 15 + "1", "x" * 15 + "X:")
+    urls = [
+        "s3://ana:pw@host",
+        "s3://host:9/a@b",
+        *(f"{scheme}://{user}@h" for scheme in ("https", "s3") for user in users),
+    ]
+    for ending in (
+        *endings,
+        "URL",
+        "URI",
+        "DSN",
+        "PROXY",
+        "ENDPOINT",
+        "FIND_LINKS",
+        "MIRROR",
+        "INDEX",
+        "TOKENS",
+        "KEY_FILE",
+    ):
+        for value in ("x" * 5, "x" * 6, "x" * 15, "x" * 16, *urls):
+            write(tmp_path, "a.env", content=f"UV_{ending}={value}\n")
+            assert bool(Tree(str(tmp_path)).key_files) == is_key(f"UV_{ending}", value), (ending, value)
 
 
 def test_private_keys_are_sent_only_if_included(tmp_path: Path) -> None:

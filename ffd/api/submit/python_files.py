@@ -8,14 +8,17 @@ other files, and the compiler reads none.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
 from ffd._runner.python_env.requirements_files import RequirementSources
-from ffd.compiler.python_envs import is_known_at_start
+from ffd.compiler.python_envs import INDEX_VARIABLES, is_known_at_start
+from ffd.core.key_variables import submitter_reference
 from ffd.core.packed_env import declared_variables, python_lock, python_request, with_entries
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task, Template, Text
@@ -30,10 +33,11 @@ _WITH_COMMANDS = "commands"  # excludes the cached locks that lack the commands 
 _THIS_RUN = Template(("run ", "run.id", ""))  # for a package outside the snapshot, which may have changed for any run
 
 
-def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
+def with_python_files(spec: Spec, keys: Mapping[str, str], snapshot: Archive | None) -> Spec:
     """Return `spec` with the files and variables that its resolver tasks need, or `spec` itself if they need none.
 
-    Raise `Refusal` if the requirements refer to a file that the snapshot lacks.
+    `keys` has the values of the submitter's keys. Raise `Refusal` if the requirements refer to a file that the
+    snapshot lacks.
     """
 
     def exists(path: str) -> bool:
@@ -60,6 +64,7 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
             (_WITH_SETTINGS, bool(sources.settings) and "project" not in request),
             (_WITH_COMMANDS, sources.may_have_commands),
             (_THIS_RUN, sources.has_outside_package),
+            *((marker, True) for marker in _address_markers(task, keys, sources.variables)),
         )
         # A stored definition that gets a new snapshot has its markers already.
         key += [marker for marker, applies in markers if applies and marker not in task.cache.key]
@@ -71,6 +76,19 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
     if (tasks, finally_tasks) == (spec.tasks, spec.finally_tasks):
         return spec
     return replace(spec, tasks=tasks, finally_tasks=finally_tasks)
+
+
+def _address_markers(resolver: Task, keys: Mapping[str, str], variables: Sequence[str]) -> list[str]:
+    """Return a marker for each of the submitter's keys that says where packages come from, such as UV_INDEX_URL.
+
+    Another index needs another lock, but another login does not. `variables` are those that the requirements use.
+    """
+    markers = []
+    for name in sorted({*INDEX_VARIABLES, *variables}):
+        if resolver.secrets.get(name) == submitter_reference(name) and "://" in keys.get(name, ""):
+            address = re.sub(r"://[^\s/]*@", "://", keys[name])
+            markers.append(f"{name} at {sha256(address.encode()).hexdigest()}")  # The path may be confidential too.
+    return markers
 
 
 def variables_of_users(resolver: Task, section: Sequence[Task], names: Sequence[str]) -> dict[str, Text]:

@@ -38,6 +38,7 @@ from ffd.api.submit.item_checkpoints import item_checkpoint_doubts, refuse_share
 from ffd.api.submit.job_scripts import JobScripts, job_scripts
 from ffd.api.submit.leftover_checkpoints import old_checkpoint_doubts
 from ffd.api.submit.lost_checkpoints import check_checkpoint_programs, check_checkpoints, tasks_without_directory
+from ffd.api.submit.run_keys import needed_keys, own_keys
 from ffd.api.submit.script_variables import missing_variable_doubts
 from ffd.api.submit.secret_checks import check_secrets
 from ffd.api.submit.staging_checks import check_staging
@@ -191,10 +192,13 @@ class Review(msgspec.Struct):
         if has_python:
             from ffd.api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
+            keys = self.submission.secrets
+            if self.run:
+                keys = await own_keys(self.access, self.run.id, self.run.by, needed_keys(self.spec))
             if self.snapshot:
-                self.spec = await self._inspect(partial(with_python_files, self.spec))
+                self.spec = await self._inspect(partial(with_python_files, self.spec, keys))
             elif not self.uses_snapshot:
-                self.spec = await anyio.to_thread.run_sync(with_python_files, self.spec, None)
+                self.spec = await anyio.to_thread.run_sync(with_python_files, self.spec, keys, None)
         await self._hash_cache_files()
         await self._note_unkeyed_files()
         await self._check_scripts(scripts)
