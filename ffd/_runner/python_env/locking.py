@@ -123,7 +123,11 @@ def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
         if system is not None and system.packages.get(name, {}).get("version") != version:
             message = f"the requirements were resolved with the system package {name} {version}, which has changed"
             raise Refusal(message, hint="submit with --no-cache to resolve them again")
-    python = uv.create_venv(venv, system.path if system else header["python"])
+    try:
+        python = uv.create_venv(venv, system.path if system else header["python"])
+    except Refusal as error:  # An upgrade of the image or the machine may have removed that version.
+        hint = f"the lock is for Python {header['python']}; install that, or submit with --no-cache to resolve again"
+        raise Refusal(error.message, hint=hint) from None
     if system is not None:  # before the installation, because a source package may need them to build
         link_system_packages(system, site_dir(venv))
     installer = install if pylock.is_pylock(lock) else install_requirements
