@@ -124,6 +124,12 @@ def test_a_mistake_gets_a_clear_error(machine: Machine, request_: dict[str, obje
         machine.resolve(**request_)
 
 
+def test_a_lock_for_a_missing_python_says_how_to_resolve_again(machine: Machine) -> None:
+    with pytest.raises(Refusal) as caught:
+        machine.build('# ffd: {"python": "3.99"}\n')
+    assert "the lock is for Python 3.99" in caught.value.hint and "--no-cache" in caught.value.hint
+
+
 def test_a_requirement_of_ffd_that_cannot_be_met_is_called_unnecessary(machine: Machine) -> None:
     with pytest.raises(Refusal) as caught:
         machine.resolve(requirements=["flowforge-daemon"])
