@@ -30,7 +30,7 @@ def make_images(directory: Path, busybox: Path, with_python: bool) -> None:
     _pack(directory / "busybox.tar", BUSYBOX, {"bin/busybox": busybox}, links)
     if not with_python:
         return
-    python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib"))
+    python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib")).resolve()
     modules = [
         path
         for path in library.rglob("*")
