@@ -17,7 +17,7 @@ from urllib.parse import urlencode, urljoin, urlsplit
 from ffd._portable import oauth
 from support.servers.lifecycle import Server, free_ports, installed, responds, run
 
-ARTIFACT = "org.keycloak:keycloak-quarkus-dist:26.8.4:tar.gz"
+ARTIFACT = "org.keycloak:keycloak-quarkus-dist:26.7.3:tar.gz"
 JAVA_OPTIONS = "-Xmx768m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Djava.net.preferIPv4Stack=true"
 PASSWORD = "test"
 
