@@ -28,7 +28,8 @@ from ffd.plugins._runtime import stack_hook, submitted_hook
 from ffd.plugins._runtime.local.python_path import has_default, path_before_shim
 from ffd.plugins.support import py_spy
 
-CHECKSUMS_SCRIPT = "checksums.py"  # Its path in a copy. The shell wrapper runs it.
+# Its path in a copy, for the shell wrapper. The hyphen keeps it from being importable in a task.
+CHECKSUMS_SCRIPT = "shell-wrapper/checksums.py"
 
 
 class SdkCopy:
