@@ -116,7 +116,7 @@ def test_nothing_tells_whether_a_secret_or_an_inherited_variable_changed(machine
         machine.ffd("secret", "set", "api/key", input=f"{value}-secret")
         machine.env["MY_TOKEN"] = f"{value}-variable"
         machine.ffd("submit", "--wait", *job, code=1)
-    assert "hidden-two-variable" in machine.ffd("logs", "uses.3").stdout
+    assert "MY_TOKEN=***" in machine.ffd("logs", "uses.3").stdout
 
     for form in ("json", "text"):
         equal, changed = (machine.ffd("diff", "uses.1", run, "-o", form).stdout for run in ("uses.2", "uses.3"))

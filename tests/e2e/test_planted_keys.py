@@ -36,4 +36,4 @@ def test_no_value_appears_where_it_must_not(tmp_path: Path, monkeypatch: pytest.
 
     assert not planted.leaks(seen)
     assert MASKED_TOKEN.search(seen["log"]) and "| Error: *** was refused" in seen["notice"]
-    assert planted.marks["inheritance"] in seen["log"] and planted.marks["env"] in seen["definition"]
+    assert f"{planted.variables['inheritance']}=***" in seen["log"] and planted.marks["env"] in seen["definition"]

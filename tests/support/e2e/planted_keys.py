@@ -21,7 +21,7 @@ ALLOWED = {
     "ignored file": (),
     "env": ("definition", "log", "manifest"),
     "parameter": ("definition", "log", "manifest"),
-    "inheritance": ("log",),
+    "inheritance": (),
 }
 SUFFIXES = ("TOKEN", "API_KEY", "SECRET", "PASSWORD", "ACCESS_KEY")
 USABLE_TOKEN = re.compile(r"eyJ[\w-]+\.eyJ[\w-]+\.[\w-]{20}")
