@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import socket
+import warnings
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
 from support import effort
 from support.kubernetes.daemon_runs import until_succeeded
+from support.kubernetes.fake_api import FakeApi
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_settings
 from support.kubernetes.outages import (
     CONFLICT,
@@ -205,3 +210,18 @@ async def test_tenant_namespace_that_has_worked_gets_time_to_recover(world: Kube
 def test_error_policy(request_line: str, status: int, text: str, action: str) -> None:
     reason, _, message = text.partition(": ")
     assert action_for(request_kind(*request_line.split()), status, reason, message) == action
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("iterations_count", range(5))
+async def test_the_fake_server_leaks_no_connection_that_arrives_as_it_closes(
+    iterations_count: int, tmp_path: Path
+) -> None:
+    with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as leaks:
+        async with FakeApi(tmp_path) as fake:
+            socket.create_connection(("127.0.0.1", urlsplit(fake.server).port)).close()
+            for _ in range(iterations_count):
+                await asyncio.sleep(0)
+        await asyncio.sleep(0.01)
+        gc.collect()
+    assert not leaks

@@ -16,6 +16,7 @@ import asyncio
 import bisect
 import contextlib
 import json
+import socket
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache
@@ -153,8 +154,8 @@ class FakeApi:
         app.router.add_route("*", "/{path:.*}", self._dispatch)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await self._runner.setup()
-        site = web.TCPSite(self._runner, "127.0.0.1", 0)
-        await site.start()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        await web.SockSite(self._runner, self._listener).start()
         self.server = f"http://127.0.0.1:{self._runner.addresses[0][1]}"
         self.kubeconfig = self.directory / "kubeconfig"
         self.kubeconfig.write_text(
@@ -171,6 +172,9 @@ class FakeApi:
 
     async def __aexit__(self, *_: object) -> None:
         self.end_watches("end")
+        # asyncio leaks a connection that it accepted in the loop iteration before its server closed.
+        asyncio.get_running_loop().remove_reader(self._listener)
+        await asyncio.sleep(0)
         await self._runner.cleanup()
 
     # -------------------------------------------------------------------------------------------------- fault injection
