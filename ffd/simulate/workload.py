@@ -4,7 +4,7 @@ A workload is stored in arrays, so ten million jobs take only a few hundred mega
 compiled once, by the regular workflow compiler. The `trace`, `jsonl` and `synthetic` modules build workloads.
 
 A reader calls `Workload.add_template` for each distinct workflow, and `add` for each submission. `scenario` passes
-`feed` and `behave` to the engine. A submission's *tag* has its durations, which the engine gives back to `behave`.
+`feed` and `behave` to the engine. A submission's *tag* has its durations, which the engine passes to `behave`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Run the program of a task with `checkpoint.each`, while its checkpoints are hard-linked and reported to the daemon.
 
 No failure of this work stops the program. Scans and reports have separate threads, so that a daemon that hangs does not
-delay the links. Both call a `CheckpointKeeper`, whose *news* is what the daemon has not been told yet.
+delay the links. Both call a `CheckpointKeeper`, whose *news* is what it has not yet reported to the daemon.
 """
 
 from __future__ import annotations

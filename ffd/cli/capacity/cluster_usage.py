@@ -1,4 +1,4 @@
-"""The table that shows what became of the whole cluster's GPU-hours, which `ffd usage` and `ffd simulate` print."""
+"""The table that divides the whole cluster's GPU-hours by their use, which `ffd usage` and `ffd simulate` print."""
 
 from __future__ import annotations
 

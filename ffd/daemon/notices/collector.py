@@ -6,7 +6,7 @@ each listener's `Outbox`. A user's *batch* is the unfinished runs that they foll
 schedule did not start.
 
 The collector runs inside an event *sink*, a consumer of public events whose *cursor* is its position in the event log.
-The outboxes and the record of who was told what, together the `Receipts`, are saved with that cursor.
+The outboxes and the record of the delivered notices, together the `Receipts`, are saved with that cursor.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ class Job:
         ends_at_ms: The Unix time by which its tasks must have ended.
         is_over: Whether Slurm no longer has the job.
         is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
-        dropped: The hosts that were given back to Slurm.
+        dropped: The hosts that were returned to Slurm.
         waiting: The group of waiting gangs for which this daemon has submitted the job, if any.
         is_optimistic: Whether a smaller job replaces it if it has to wait.
         pending_at_s: The last time at which it had certainly not started.

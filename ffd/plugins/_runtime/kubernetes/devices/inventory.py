@@ -93,7 +93,7 @@ class DeviceInventory:
             for reflector in self._reflectors:
                 group.create_task(optional_watch.watch_optional(reflector, _DENIED))
                 await reflector.is_synced.wait()
-                # The watch was denied. Startup goes on without devices, and the later watches wait for this one.
+                # The watch was denied. Startup continues without devices, and the later watches wait for this one.
                 if not reflector.has_listed.is_set():
                     self._is_synced.set()
                     await reflector.has_listed.wait()
