@@ -48,6 +48,9 @@ _KEY_SETTING = re.compile(
     r"(?:://[^/:]*:[^/$]+@|(?-i:https?://(?=[a-z._-]*[A-Z0-9])[\w.=-]{16,}:?@))",
     re.IGNORECASE,
 )
+_URL_LOGIN = re.compile(
+    r"""://[^\s/:]*:(?!\$|\d+[?#,;"'])[^\s/]+@(?!sha256:)|https?://(?=[a-z._-]*[A-Z0-9])[\w.=-]{16,}:?@"""
+)
 
 
 def is_credential(name: str) -> bool:
@@ -72,7 +75,9 @@ def key_set_in(path: str) -> str:
         return ""
     for match in _ASSIGNMENT.finditer(_read(path, SETTINGS_BYTES)):
         name, value = match.groups()
-        if not value.startswith(("$", "<", "#")) and _KEY_SETTING.search(f"{name} {value}"):
+        if value.startswith(("$", "<", "#")):
+            continue
+        if _KEY_SETTING.search(f"{name} {value}") or _URL_LOGIN.search(value):
             return name
     return ""
 

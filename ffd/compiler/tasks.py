@@ -35,7 +35,7 @@ from ffd.compiler.sbatch import as_sbatch_task
 from ffd.compiler.staging import read_inputs, read_only_inputs
 from ffd.compiler.volumes import with_volumes
 from ffd.core.expr import nearest, references
-from ffd.core.key_variables import KEY_SUFFIXES, SUBMITTER, can_hold_key, submitter_reference
+from ffd.core.key_variables import SUBMITTER, submitter_reference
 from ffd.core.packed_env import pack_inherit_env, pack_not_confidential
 from ffd.core.spec import (
     IMPLIED_RETRY,
@@ -430,11 +430,7 @@ class TaskReader:
             if "${{" in secret:
                 hint = "write the secret's name; to choose between secrets, list them all and choose in the program"
                 self.faults.add((*path, key), "expressions are not allowed in `secrets`", hint=hint)
-            elif secret in (SUBMITTER, submitter_reference(key)):
-                if not can_hold_key(key):
-                    message = f"{SUBMITTER} applies only to a variable whose name ends in {KEY_SUFFIXES}"
-                    self.faults.add((*path, key), message, hint="rename the variable, or use `ffd secret set`")
-            elif not is_secret_reference(secret):
+            elif secret not in (SUBMITTER, submitter_reference(key)) and not is_secret_reference(secret):
                 message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
                 self.faults.add((*path, key), message, hint=_SECRET_HINT)
             secrets[key] = secret if "/" in secret else f"{secret}/{key}"

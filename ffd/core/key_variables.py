@@ -24,6 +24,11 @@ _ADDRESS_NAME: Final = re.compile(r".*(?:URL|URI|DSN|PROXY|ENDPOINT|FIND_LINKS|M
 # A password, or a token in place of the user's name: long, and with a digit or a capital, unlike `our-organization`.
 # `_portable.masker`, which the core cannot import, has the same pattern.
 _URL_PASSWORD: Final = re.compile(r"://[^\s/:]*:([^\s/]+)@|https?://(?=[a-z._-]*[A-Z0-9])([\w.=-]{16,}):?@")
+# Under any other name, these have no login: `docker://python:3.12@sha256:…`, `http://db:80,me@lab` and `://me:$PASS@`.
+# `_portable.credential_files` has the same pattern.
+_URL_LOGIN: Final = re.compile(
+    r"""://[^\s/:]*:(?!\$|\d+[?#,;"'])[^\s/]+@(?!sha256:)|https?://(?=[a-z._-]*[A-Z0-9])[\w.=-]{16,}:?@"""
+)
 
 
 def is_key_name(name: str) -> bool:
@@ -32,7 +37,7 @@ def is_key_name(name: str) -> bool:
 
 
 def can_hold_key(name: str) -> bool:
-    """Return whether a variable of this name can be a key, depending on its value, as HF_TOKEN and DATABASE_URL can."""
+    """Return whether a variable's name suggests a key, as HF_TOKEN and DATABASE_URL do. Others need `has_login`."""
     return is_key_name(name) or _ADDRESS_NAME.fullmatch(name) is not None
 
 
@@ -40,10 +45,20 @@ def is_key(name: str, value: str) -> bool:
     """Return whether a variable holds a key: by its name and its value's length, or as an address with a password."""
     if _ADDRESS_NAME.fullmatch(name):
         return bool(url_passwords(value))
+    if has_login(value):
+        return True
     match = _KEY_NAME.search(name)
     if match is None:
         return False
     return len(value.strip()) >= (MIN_KEY_CHARS if match[1] else MIN_AMBIGUOUS_KEY_CHARS)
+
+
+def has_login(value: str) -> bool:
+    """Return whether a value has a URL with a password or token, which makes it a key under any name.
+
+    A value with several lines, such as an exported shell function, does not count. Logs would mask each of its lines.
+    """
+    return "@" in value and "\n" not in value.strip() and _URL_LOGIN.search(value) is not None
 
 
 def url_passwords(text: str) -> list[str]:

@@ -82,12 +82,13 @@ def test_a_local_task_has_its_inherited_keys_but_its_log_does_not(
     if copier == "mask_secrets":
         monkeypatch.setattr(supervisor_client, "read_capacity", lambda root: 0)
     terminal = {"HF_TOKEN": "hf_madeup0123456789", "DB_URL": "pg://ana:hunter22@db", "SORT_KEY": "timestamp"}
+    terminal["REPO"] = "https://ana:madeup@x.test/r"
     script = f"""{leftover}
-        printf %s "${{HF_TOKEN:0:7}}"; sleep 0.1; echo "${{HF_TOKEN:7}}" ${{#HF_TOKEN}} $DB_URL hunter22 $SORT_KEY
+        printf %s "${{HF_TOKEN:0:7}}"; sleep 0.1; echo "${{HF_TOKEN:7}}" ${{#HF_TOKEN}} $DB_URL hunter22 $SORT_KEY $REPO
         echo word=hunter22 > "$FFD_OUTPUT"; printf hf_m; exit 1"""
     launch = launch_of(A, script=script, submitter_env={**terminal, "PATH": os.defpath}, inheritance="all")
     world = LocalWorld(tmp_path)
     exited = asyncio.run(run(world, launch))
-    assert log_of(world).decode() == "*** 19 *** *** timestamp\nhf_m"
+    assert log_of(world).decode() == "*** 19 *** *** timestamp ***\nhf_m"
     assert str(exited.tail).endswith("hf_m")
     assert exited.outputs == (("word", "hunter22"),)

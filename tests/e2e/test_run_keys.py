@@ -103,6 +103,8 @@ def test_a_url_with_a_password_is_a_key(users: dict[str, User]) -> None:
         "UV_DEFAULT_INDEX=https://ana:madeup@x.test/simple",
         "PIP_FIND_LINKS=https://ana:madeup@x.test/wheels",
         "UV_PYTHON_INSTALL_MIRROR=https://ana:madeup@x.test/python",
+        "REPO=https://ana:madeup@x.test/r",
+        "PIP_ARGS=--pre -i https://ghp_madeup0123456789@x.test/simple",
     ],
 )
 def test_a_url_with_a_token_and_the_login_of_an_index_are_keys(users: dict[str, User], variable: str) -> None:
@@ -116,6 +118,19 @@ def test_a_log_masks_the_token_of_a_url(users: dict[str, User]) -> None:
     assert "*** x.test" in users["bo"]("logs", "token.1").stdout
 
 
+def test_a_login_under_an_ordinary_name_reaches_only_the_task(users: dict[str, User]) -> None:
+    ana, bo = users["ana"], users["bo"]
+    url = "https://ana:madeup-password@x.test/r"
+    ana.run("--env", f"REPO={url}", *job("repo", SCRIPT.replace("HF_TOKEN", "REPO")))
+    ana.run("--from", "repo.1")
+    assert has_used(bo, "repo.1", url) and has_used(bo, "repo.2", url)
+    assert "madeup" not in bo("describe", "repo.1", "--document").stdout
+    assert "--env REPO" in bo("run", "--from", "repo.1", code=None).stderr
+
+    error = ana("run", "--env", f"REPO={url}/{{part}}", "--sweep", "part=a,b", *job("swept"), code=2).stderr
+    assert "REPO has a login and a swept value" in error and "madeup" not in error
+
+
 def test_other_variables_stay_in_the_file(users: dict[str, User]) -> None:
     variables = (
         "SORT_KEY=timestamp",
@@ -123,6 +138,9 @@ def test_other_variables_stay_in_the_file(users: dict[str, User]) -> None:
         "DATA_KEY=datasets/imagenet/{part}",
         "MODE=" + "x" * 20,
         "BASE_URL=https://ana@x.test:8443/v1",
+        "REPO=git+ssh://git@x.test/r@v1",
+        "IMAGE=docker://python:3.12@sha256:4f1c",
+        "TARGETS=http://x.test:80,ana@x.test",
         "REPO_URL=https://a-long-organization@x.test/r",
         "DATA_URL=abfss://imagenet-2012-train@x.test/a",
         "UV_INDEX=https://x.test/simple",
@@ -259,4 +277,12 @@ def test_bad_keys_are_refused_without_being_quoted(users: dict[str, User]) -> No
         "both --env and --secret" in ana("run", "--env", "HF_TOKEN", "--secret", "HF_TOKEN", *job("bad"), code=2).stderr
     )
     ana.write({"bad.yaml": "tasks: {t: {run: 'true', secrets: {BUCKET: '@submitter'}}}"})
-    assert "whose name ends in TOKEN" in ana("submit", "bad.yaml", code=None).stderr
+    assert "needs your own value of BUCKET" in ana("submit", "bad.yaml", code=None).stderr
+
+    async def submit_plain_value() -> None:
+        source = b"tasks: {t: {run: 'true', secrets: {BUCKET: '@submitter'}}}"
+        async with await Client.connect(ana.env["FFD_ADDRESS"], token=ana.env["FFD_TOKEN"], project="a") as client:
+            await client.submit(source, secrets={"BUCKET": "s3://models"})
+
+    with pytest.raises(Refusal, match="BUCKET: @submitter needs a name that ends in TOKEN"):
+        asyncio.run(submit_plain_value())

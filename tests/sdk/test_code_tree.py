@@ -269,6 +269,8 @@ def test_a_settings_file_has_the_same_keys_as_the_environment(tmp_path: Path) ->
     urls = [
         "s3://ana:pw@host",
         "s3://host:9/a@b",
+        "docker://python:3.12@sha256:4f1c",
+        "http://db:80,ana@lab",
         *(f"{scheme}://{user}@h" for scheme in ("https", "s3") for user in users),
     ]
     for ending in (

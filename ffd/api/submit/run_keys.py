@@ -23,7 +23,7 @@ import anyio.to_thread
 from msgspec.structs import replace
 
 from ffd.api.access import Access
-from ffd.core.key_variables import SUBMITTER, submitter_keys
+from ffd.core.key_variables import KEY_SUFFIXES, SUBMITTER, can_hold_key, has_login, submitter_keys
 from ffd.core.model import Workflow
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import Spec
@@ -64,6 +64,12 @@ def check_keys(submission: Submission, needed: Set[str], capabilities: Capabilit
             f"no task expects your value of {_listed(unused)}",
             field="secrets",
             hint=f'leave it out, or give a task `secrets: {{NAME: "{SUBMITTER}"}}`',
+        )
+    if plain := {name for name, value in submission.secrets.items() if not can_hold_key(name) and not has_login(value)}:
+        raise Refusal(
+            f"{_listed(plain)}: {SUBMITTER} needs a name that ends in {KEY_SUFFIXES}, or a URL with a login",
+            field="secrets",
+            hint="rename the variable, or use `ffd secret set`",
         )
     if needed and not capabilities.delivers_secrets:
         message = f"this daemon's runtime cannot pass {_listed(needed)} to tasks as a secret"

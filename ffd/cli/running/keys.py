@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from ffd.cli.running.one_line.options import AFTER_DASHES, VARIABLE_NAME
-from ffd.core.key_variables import can_hold_key, is_key
+from ffd.core.key_variables import can_hold_key, has_login, is_key, url_passwords
 
 
 def take_keys(options: dict[str, Any]) -> dict[str, str]:
@@ -26,7 +26,10 @@ def take_keys(options: dict[str, Any]) -> dict[str, str]:
     for name, option in {option.partition("=")[0]: option for option in options["env"]}.items():
         _, equals, value = option.partition("=")
         is_swept = any(placeholder in value for placeholder in placeholders)
-        if not VARIABLE_NAME.fullmatch(name) or not can_hold_key(name) or is_swept:
+        if is_swept:
+            _refuse_login(name, value, placeholders)
+        may_be_key = can_hold_key(name) or has_login(value if equals else os.environ.get(name, ""))
+        if not VARIABLE_NAME.fullmatch(name) or not may_be_key or is_swept:
             others.append(option)
             continue
         if not equals and name not in os.environ:
@@ -39,6 +42,17 @@ def take_keys(options: dict[str, Any]) -> dict[str, str]:
             keys[name] = _checked_text(name, value)
     options["env"] = tuple(others)
     return keys
+
+
+def _refuse_login(name: str, value: str, placeholders: list[str]) -> None:
+    """Refuse a swept value with a fixed password. A key has one value for all trials, so it cannot be one."""
+    passwords = url_passwords(value) if has_login(value) else []
+    if any(not any(placeholder in password for placeholder in placeholders) for password in passwords):
+        raise click.BadParameter(
+            f"{name} has a login and a swept value, so every reader would see the login; "
+            "pass the part with the login and the swept part in two variables, and join them in your program",
+            param_hint="--env",
+        )
 
 
 def _checked_text(name: str, value: str) -> str:

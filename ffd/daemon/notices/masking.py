@@ -23,7 +23,14 @@ from typing import Any
 from ffd._portable.masker import LOG_MASK, log_masker
 from ffd.core.cache.cache_key import render_task_or_role
 from ffd.core.expr import ExprError
-from ffd.core.key_variables import MIN_AMBIGUOUS_KEY_CHARS, is_key, is_key_name, submitter_reference, url_passwords
+from ffd.core.key_variables import (
+    MIN_AMBIGUOUS_KEY_CHARS,
+    can_hold_key,
+    is_key,
+    is_key_name,
+    submitter_reference,
+    url_passwords,
+)
 from ffd.core.pages import WorkflowPage
 from ffd.core.roles import all_role_tasks, role_tasks
 from ffd.core.state.apply import State
@@ -131,7 +138,8 @@ def _keys_in(value: Any) -> Iterator[str]:
     if isinstance(value, str):
         yield from named_keys(value[:SEARCHED_CHARS])
     elif isinstance(value, Mapping):
-        yield from (each for name, each in value.items() if isinstance(each, str) and is_key(name, each))
+        named = ((name, each) for name, each in value.items() if isinstance(each, str) and can_hold_key(name))
+        yield from (each for name, each in named if is_key(name, each))
         yield from _keys_in(list(value.values()))
     elif isinstance(value, list):
         for each in value:

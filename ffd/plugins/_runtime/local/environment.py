@@ -27,7 +27,7 @@ def whole_environment(credential_variables: Collection[str], environ: Mapping[st
 
 def inherited_key_names(inherited: Mapping[str, str], env: Mapping[str, str]) -> list[str]:
     """Return the names of the `inherited` variables that hold keys, and that the task's `env` has not replaced."""
-    names = filter(_can_hold_key, inherited)
+    names = (name for name, value in inherited.items() if _can_hold_key(name) or "@" in value)
     return [name for name in names if env.get(name) == inherited[name] and is_key(name, inherited[name])]
 
 
