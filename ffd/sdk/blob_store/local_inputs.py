@@ -24,7 +24,8 @@ from urllib.parse import quote
 from ffd.errors import Refusal
 from ffd.sdk._authoring.local_paths import LOCAL_SCHEME, file_params, is_local_path, unconditional_inputs
 from ffd.sdk.blob_store.client import BlobClient
-from ffd.sdk.blob_store.transfer import Stored, file_errors, scan_tree, upload_entries, uri_of
+from ffd.sdk.blob_store.input_tree import scan_input
+from ffd.sdk.blob_store.transfer import Stored, file_errors, upload_entries, uri_of
 from ffd.sdk.results.artifact_download import ProgressBar
 from ffd.sdk.snapshots.tree import size_text
 from ffd.sdk.task_api.lines import notice
@@ -199,11 +200,10 @@ def _upload(blobs: BlobClient, path: str, cancelled: threading.Event) -> Stored:
         bar.update(done, total)
 
     root = os.path.realpath(os.path.expanduser(path))
-    credentials: list[str] = []
     try:
         with file_errors("read", root):
-            entries = scan_tree(root, credentials=credentials)
-        for name in credentials:
+            entries, omitted = scan_input(root)
+        for name in omitted:
             notice(f"{os.path.join(path, name)!r} is not uploaded, because it may contain secrets")
         return upload_entries(blobs, root, entries, report, needs_sha256=False)
     except Refusal as refusal:

@@ -20,7 +20,6 @@ from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from ffd._portable.checkpoint_dir import CheckpointLink
-from ffd._portable.credential_files import is_credential
 from ffd.errors import Refusal
 from ffd.sdk.blob_store import chunking
 from ffd.sdk.blob_store.batches import Batches, Upload
@@ -164,21 +163,20 @@ def scan_tree(
     root: str,
     checkpoint: CheckpointLink | None = None,
     skipped: list[str] | None = None,
-    credentials: list[str] | None = None,
+    omits: Callable[[str], bool] | None = None,
     may_follow: Callable[[str], bool] | None = None,
 ) -> list[Entry]:
     """List the tree below `root` in a fixed order, with each directory before its contents.
 
     `checkpoint` is the symbolic link to the task's checkpoint directory, which is listed as an ordinary directory.
     Special files and other links that leave the tree raise Refusal. If `skipped` is a list, their paths are added to it
-    instead. If `credentials` is a list, it gets the paths of credential files and directories, which are then left out.
+    instead. A file or directory is left out if `omits` accepts its relative path.
     A link that leaves the tree is listed as the file that it leads to if `may_follow` accepts its path.
     """
     entries, pending = [], [""]
     while pending:
         relative = pending.pop()
-        if credentials is not None and is_credential(os.path.basename(relative)):
-            credentials.append(relative)
+        if relative and omits is not None and omits(relative):
             continue
         path = os.path.join(root, relative) if relative else root
         status = os.stat(path) if checkpoint and path == checkpoint.path else os.lstat(path)
