@@ -95,7 +95,11 @@ class LoginFlow:
             finally:
                 server.shutdown()
         if self._requires_iss and "iss" not in answer:
-            raise Refusal("the answer to the login does not name its identity provider", code="unauthenticated")
+            raise Refusal(
+                "the answer to the login does not name its identity provider",
+                code="unauthenticated",
+                hint="make the provider send `iss`, as it announces, or set strict = false in [[oidc.issuers]]",
+            )
         if answer.get("iss", self._issuer) != self._issuer:  # RFC 9207
             raise Refusal("the login was answered by a different identity provider", code="unauthenticated")
         if "error" in answer:

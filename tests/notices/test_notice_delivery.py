@@ -16,7 +16,7 @@ from support.servers.smtp import PASSWORD, mail_server
 
 from ffd.api.access import Access
 from ffd.api.auth.blocks import BLOCKED, Block
-from ffd.api.auth.identities import user_key
+from ffd.api.auth.identities import GROUPS, Identity, user_key
 from ffd.api.limits import ApiLimits
 from ffd.api.operations.notices import Notices
 from ffd.core.commands import Cancel, Drain, ReportSchedule, Retry, Submit, Uncordon
@@ -286,6 +286,20 @@ async def test_access_is_checked_when_the_message_is_sent(mailbox):
         assert [(await site.latest(user)).outcome for user in ("ana", "bo", "cy")] == ["sent", "withheld", "withheld"]
     assert len(mailbox.messages) == 1 and mailbox.subjects() == ["open.1 failed"]
     assert "closed" not in mailbox.body() and "more" not in mailbox.body()
+
+
+@pytest.mark.safety
+@simulated
+async def test_an_owner_whose_groups_have_lapsed_learns_only_of_the_pause(mailbox):
+    async with Site(mailbox).running() as site:
+        await site.notify(mine=True, on=["problem"])
+        await site.submit(job("5s", exit_code=1))
+        site.projects = {"ana": ()}
+        await site.engine.records().write({user_key(GROUPS, "ana"): msgspec.json.encode(Identity(1, ("lab",)))})
+        await report(site, "paused")
+        await anyio.sleep(10 * MINUTE_S)
+    assert mailbox.subjects() == ["schedule s paused by ffd"]
+    assert "\n  cost\n" in mailbox.body() and "wf.1" not in mailbox.body()
 
 
 @simulated

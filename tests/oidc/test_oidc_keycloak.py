@@ -31,7 +31,7 @@ def address(keycloak, home, monkeypatch):
     monkeypatch.setattr(oauth, "TIMEOUT_S", 120.0)  # a new JVM answers its first requests slowly
     issuer = {"issuer": keycloak.issuer, "audience": "ffd", "client_id": "ffd-cli", "user_claim": "preferred_username"}
     ci = {"claims": {"azp": "ffd-ci"}, "project": "ci", "role": "write"}
-    with daemon_with(home, [{**issuer, "strict": True}], [WRITERS, ci]) as address:
+    with daemon_with(home, [issuer], [WRITERS, ci]) as address:
         monkeypatch.setenv("FFD_ADDRESS", address)
         monkeypatch.setattr("webbrowser.open", lambda url: keycloak_server.browse(url, "member"))
         yield address
@@ -134,7 +134,7 @@ def test_the_web_interface_signs_in_through_a_proxy_with_a_path_prefix(keycloak,
     monkeypatch.setattr(oauth, "TIMEOUT_S", 120.0)
     issuer = {"issuer": keycloak.issuer, "audience": "ffd", "client_id": "ffd-cli", "user_claim": "preferred_username"}
     with (
-        daemon_with(home, [{**issuer, "strict": True}], trusted_proxies=[SOURCE]) as address,
+        daemon_with(home, [issuer], trusted_proxies=[SOURCE]) as address,
         Nginx(tmp_path, address, prefix="/ml/ffd") as nginx,
     ):
         (client,) = keycloak.admin("GET", "/clients?clientId=ffd-cli")

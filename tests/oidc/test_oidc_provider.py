@@ -61,7 +61,7 @@ SETTINGS = {
 @pytest.mark.parametrize("flow", ["--browser", "--device"])
 @pytest.mark.parametrize("settings", SETTINGS)
 def test_log_in_refresh_and_log_out(daemon, settings, flow):
-    with daemon(strict=True, **SETTINGS[settings]) as address:
+    with daemon(**SETTINGS[settings]) as address:
         messages = ffd("login", flow).stderr
         assert "logged in as sso:member" in messages and "warning" not in messages
         file = LoginFile(address)
@@ -96,8 +96,8 @@ def test_the_login_explains_a_missing_refresh_token(daemon):
         assert 'add prompt = "consent"' in ffd("login", "--browser").stderr
 
 
-def test_a_strict_issuer_does_not_take_one_kind_of_token_for_the_other(daemon):
-    both = {"audience": ["ffd-cli", oidc_provider.RESOURCE], "strict": True}
+def test_an_issuer_does_not_take_one_kind_of_token_for_the_other(daemon):
+    both = {"audience": ["ffd-cli", oidc_provider.RESOURCE]}
     with daemon(**both) as address:
         assert ffd("login", "--browser").exit_code == 0
         saved = LoginFile(address).read()

@@ -54,7 +54,8 @@ async def test_logout_tokens_are_always_refused(issuer, kind):
         assert await verifier.roles(issuer.token(events=events)) == WRITER
 
 
-# The expected kind, the header's type, changes to the claims, and why a strict issuer refuses the token.
+# The expected kind, the header's type, changes to the claims, and why the token is refused.
+DEX_USER = base64.urlsafe_b64encode(b"\n\x03ana\x12\x04ldap").decode().rstrip("=")
 TOKEN_TYPES = [
     ("access", "at+jwt", {}, ""),
     ("access", "application/AT+JWT", {}, ""),
@@ -62,11 +63,20 @@ TOKEN_TYPES = [
     ("access", "JWT", {"scp": "access"}, ""),  # Entra ID, for a user
     ("access", "JWT", {"azpacr": "1"}, ""),  # Entra ID, for an application
     ("access", None, {"scope": "openid"}, ""),
+    ("access", "JWT", {"tid": "t", "appidacr": "1"}, ""),  # Entra ID, version 1
+    ("access", None, {"scp": ["openid"], "cid": "ffd-cli"}, ""),  # Okta
+    ("access", "JWT", {"aud": ["ffd", "ffd-cli"], "gty": "client-credentials"}, ""),  # Auth0
+    ("access", None, {"aud": ["ffd", "ffd-cli"], "sub": DEX_USER, "at_hash": "h"}, ""),  # Dex
+    ("access", "JWT", {"repository_id": "1"}, ""),  # GitHub Actions
+    ("access", "JWT", {"aud": ["ffd", "ffd-cli"]}, "nothing marks it as an access token"),
+    ("access", "JWT", {"aud": ["ffd", "ffd-cli"], "sub": "Cg\u00e4"}, "nothing marks it as an access token"),
+    ("access", "JWT", {"tid": "t"}, "nothing marks it as an access token"),  # Entra ID, for the API's own client
     ("access", "JWT", {"nonce": "n"}, "nothing marks it as an access token"),
     ("access", "secevent+jwt", {"scope": "openid"}, "typ header"),
     ("access", ["at+jwt"], {}, "typ header"),
     ("id", "JWT", {}, ""),
     ("id", None, {"azp": "ffd-cli", "aud": ["ffd"]}, ""),
+    ("id", "JWT", {"azp": "1047", "sub": "1047"}, ""),  # a Google service account
     ("id", "at+jwt", {}, "typ header"),
     ("id", "JWT", {"aud": ["other", "ffd"], "azp": "other"}, "issued to another client"),
     ("id", "JWT", {"azp": ["ffd-cli"]}, "issued to another client"),
@@ -75,14 +85,14 @@ TOKEN_TYPES = [
 ]
 
 
-async def test_only_a_strict_issuer_checks_the_kind_of_token(issuer):
+async def test_the_kind_of_token_is_checked_by_default(issuer):
     verifiers = {
-        kind: (Verifier(issuer.entry(token=kind)), Verifier(issuer.entry(token=kind, strict=True)))
+        kind: (Verifier(issuer.entry(token=kind, strict=False)), Verifier(issuer.entry(token=kind)))
         for kind in ("access", "id")
     }
     for kind, header_type, changes, reason in TOKEN_TYPES:
-        token, (default, strict) = issuer.token({"typ": header_type}, **changes), verifiers[kind]
-        assert await default.roles(token) == WRITER
+        token, (lenient, strict) = issuer.token({"typ": header_type}, **changes), verifiers[kind]
+        assert await lenient.roles(token) == WRITER
         if reason:
             assert reason in await strict.refusal(token)
         else:
@@ -331,13 +341,14 @@ def test_a_login_saved_by_an_earlier_version_is_refreshed(issuer):
     assert TokenSource(ADDRESS).renew(fields["token"])
 
 
-def test_a_strict_login_requires_the_issuer_in_the_callback_if_the_provider_announces_it(issuer, home, monkeypatch):
+def test_a_login_requires_the_issuer_in_the_callback_if_the_provider_announces_it(issuer, home, monkeypatch):
     assert flow_of(issuer, strict=True).in_browser(get).token
     issuer.discovery = {"authorization_response_iss_parameter_supported": True}
     assert flow_of(issuer).in_browser(get).token
     monkeypatch.setattr("webbrowser.open", get)
-    with daemon_with(home, [issuer.entry(strict=True)]) as address:
-        assert "does not name its identity provider" in ffd("login", address, "--browser").stderr
+    with daemon_with(home, [issuer.entry()]) as address:
+        error = ffd("login", address, "--browser").stderr
+        assert "does not name its identity provider" in error and "strict = false" in error
     issuer.callback = {"iss": f"{issuer.url}/other", "error": "access_denied"}
     with pytest.raises(Refusal, match="a different identity provider"):
         flow_of(issuer).in_browser(get)

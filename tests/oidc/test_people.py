@@ -129,7 +129,24 @@ async def test_a_schedule_keeps_the_claims_of_the_job_that_set_it(company):
         assert not await company.daemon.engine.records().scan("schedule-owner/")
 
 
-async def test_remembered_groups_expire_only_if_the_issuer_says_so(company):
+async def test_by_default_the_groups_of_a_person_outlast_a_holiday_and_the_claims_of_a_job_never_expire(company):
+    async with company.serving():
+        ana = await company.client(company.people.token())
+        await company.schedule(ana)
+        await company.schedule(await company.client(company.job_token(workflow="deploy", protected=True)), "alpha")
+        company.ahead_s = 59 * 86_400
+        assert await company.next_run() == "started"
+        company.ahead_s = 61 * 86_400
+        assert [await company.next_run(), await company.next_run("alpha")] == ["refused", "started"]
+        assert "log in and run `ffd schedule resume`" in (await company.admin.schedule("s", PROJECT)).paused
+
+        returned = await company.client(company.people.token(exp=time.time() + company.ahead_s + 600))
+        await returned.resume_schedule("s", PROJECT)
+        assert await company.next_run() == "started"
+
+
+async def test_an_issuer_sets_how_long_remembered_groups_count(company):
+    company.settings["issuers"][0]["groups_max_age_ms"] = 0
     async with company.serving():
         await company.schedule(await company.client(company.people.token()))
         company.ahead_s = 10**8

@@ -83,6 +83,11 @@ async def recall(records: Records, auth: Auth, name: str, seen: Identity) -> Pri
     return nobody if principal is None else await with_stored_roles(records, principal)
 
 
+def has_lapsed(seen: Identity, recalled: Principal) -> bool:
+    """Return whether the groups and claims of a user's last token no longer count, as after a long absence."""
+    return bool(seen.groups or seen.claims) and not (recalled.groups or recalled.claims)
+
+
 def subject_warnings(auth: Auth | None, subjects: Iterable[str]) -> tuple[str, ...]:
     """Return the first few warnings about `subjects`, if the auth plugin implements `ports.ChecksSubjects`."""
     check = getattr(auth, "subject_warning", None)

@@ -46,9 +46,13 @@ async def check_owner(
         return owner, blocked_reason(name)
     if holds(owner, "write", project):
         return owner, ""
-    is_too_old = (seen.groups or seen.claims) and not (owner.groups or owner.claims)
-    detail = ", because the groups and claims of their last token no longer count" if is_too_old else ""
-    return owner, f"{name} may no longer submit to {project}{detail}"
+    reason = f"{name} may no longer submit to {project}"
+    if roles.has_lapsed(seen, owner):
+        reason += (
+            ", because the groups and claims of their last token no longer count (groups_max_age_ms); "
+            "the owner or a colleague can log in and run `ffd schedule resume`"
+        )
+    return owner, reason
 
 
 async def author_of(records: Records, key: str, page: SchedulePage) -> str:

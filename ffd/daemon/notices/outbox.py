@@ -53,6 +53,11 @@ class News(msgspec.Struct, frozen=True, omit_defaults=True):
     count: int = 1
     is_early: bool = False
 
+    @property
+    def is_pause(self) -> bool:
+        """Whether ffd itself has paused a schedule."""
+        return self.subject.startswith("schedule ") and self.what == "paused by ffd"
+
 
 class Pace(msgspec.Struct, omit_defaults=True):
     """The pace of one kind of news.

@@ -136,10 +136,15 @@ class NoticeSink(PacedSink):
         """Send the news that a user may read now, and record the outcome for `ffd notify`."""
         records = self._term.records
         principal = await roles.principal_of(records, self._auth, user)
-        is_allowed = holds(principal, "read") and not await block_of(records, user)
+        seen = await identities.remembered(records, user)
+        is_blocked = await block_of(records, user) is not None
+        has_lapsed = roles.has_lapsed(seen, principal)  # Such a user must still learn that their schedule has paused.
         digest = outbox.next_digest()
-        news = [each for each in digest.news if holds(principal, "read", each.project)]
-        address = self._settings.address_of(user, (await identities.remembered(records, user)).email)
+        news = [
+            each for each in digest.news if holds(principal, "read", each.project) or (has_lapsed and each.is_pause)
+        ]
+        is_allowed = not is_blocked and (bool(news) or holds(principal, "read"))
+        address = self._settings.address_of(user, seen.email)
         unfinished = self._collector.unfinished(user)
 
         def finish(outcome: str, detail: str) -> None:

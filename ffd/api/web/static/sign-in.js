@@ -127,7 +127,13 @@ export async function finishSignIn(params) {
   if (!pending || pending.state !== params.get("state")) throw new SignInError("This tab did not start that sign-in.");
   sessionStorage.removeItem(PENDING_KEY);
   history.replaceState(null, "", location.pathname + pending.hash);
-  if (params.has("iss") ? params.get("iss") !== pending.client.issuer : pending.needsIss) {
+  if (pending.needsIss && !params.has("iss")) {
+    throw new SignInError(
+      "The answer does not name its identity provider. Make the provider send `iss`, as it announces, " +
+        "or set strict = false in [[oidc.issuers]].",
+    );
+  }
+  if (params.has("iss") && params.get("iss") !== pending.client.issuer) {
     throw new SignInError("The answer did not come from the identity provider that you chose.");
   }
   const code = params.get("code");

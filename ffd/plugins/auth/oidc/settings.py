@@ -31,6 +31,10 @@ FLOW_PARAMS = (
     "scope",
     "state",
 )
+# The default of `groups_max_age_ms` for people, which is longer than a holiday. A CI job's claims describe the job, and
+# nobody can withdraw them, so they have no limit by default.
+GROUPS_MAX_AGE_MS = 60 * 86_400_000
+_OMITTED = -1
 _NAME = re.compile(r"[a-z][a-z0-9-]{0,31}")
 
 
@@ -48,14 +52,14 @@ class Issuer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     client_secret: Annotated[str, msgspec.Meta(extra={"secret": True})] = ""  # given to anyone who runs `ffd login`
     scopes: tuple[str, ...] = ("openid", "profile", "offline_access")
     login_params: dict[str, str] = {}  # extra parameters of the authorization request
-    strict: bool = False  # also check the token's kind, an ID token's client, and `iss` in the login's redirect
+    strict: bool = True  # check the token's kind, an ID token's client, and `iss` in the login's redirect
     userinfo: bool = False  # add the claims that only the provider's UserInfo endpoint has
     assume_email_verified: bool = False  # trust an `email` that the token does not mark, for notices and `user_claim`
     jwks_uri: str = ""  # the URL of the signing keys; "" = find it by discovery
     jwks_file: str = ""  # a file with the signing keys, instead of a URL
     ca_file: str = ""  # the certificate authorities that the daemon trusts for this provider; "" = the system's
-    # How long after a token's expiry its groups and claims still count for schedules; 0 = no limit
-    groups_max_age_ms: Annotated[int, msgspec.Meta(ge=0)] = 0
+    # How long after a token's expiry its groups and claims still count for schedules and notices; 0 = no limit
+    groups_max_age_ms: Annotated[int, msgspec.Meta(ge=0)] = _OMITTED
 
     @property
     def audiences(self) -> tuple[str, ...]:
@@ -64,6 +68,8 @@ class Issuer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     def __post_init__(self) -> None:
         from ffd._portable.oauth import is_secure
 
+        if self.groups_max_age_ms == _OMITTED:
+            msgspec.structs.force_setattr(self, "groups_max_age_ms", GROUPS_MAX_AGE_MS if self.client_id else 0)
         if not is_secure(self.issuer) or "?" in self.issuer or "#" in self.issuer:
             raise ValueError("issuer: expected an https URL without a query; http is allowed only on loopback")
         problems = _empty_conditions(self.claims)

@@ -1,10 +1,14 @@
 """Tell a provider's kinds of token apart. One key signs them all, so a valid signature does not say what a token is.
 
-Logout tokens are always refused. The other checks apply to an issuer with `strict = true`.
+Logout tokens are always refused. `strict = false` turns off the other checks.
+
+An ID token is addressed to a client, so it could pass as an access token where `audience` is the client ID, as with
+Entra ID. Such a token needs a mark of an access token. A CI system has only one kind of token, which needs no mark.
 """
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64decode
 from typing import Any
 
 from ffd.plugins.auth.oidc.claims import rejected
@@ -13,8 +17,11 @@ from ffd.plugins.auth.oidc.settings import Issuer
 LOGOUT_EVENT = "http://schemas.openid.net/event/backchannel-logout"
 # The values of the `typ` header that each kind of token may have. "" stands for no header.
 HEADER_TYPES = {"access": ("at+jwt", "jwt", ""), "id": ("id_token+jwt", "jwt", "")}
-# Claims that mark an access token if its header does not. Entra ID's tokens for applications have only the last one.
-ACCESS_CLAIMS = ("scope", "scp", "azpacr")
+# Claims that mark an access token if its header does not. An application's token may have no scope: Entra ID's then has
+# `azpacr` or, in version 1, `appidacr`, and Auth0's has `gty`.
+ACCESS_CLAIMS = ("scope", "scp", "azpacr", "appidacr", "gty", "client_id")
+# Claims that show an unmarked token to be an ID token. `tid` is from Entra ID, which marks all of its access tokens.
+ID_CLAIMS = ("nonce", "tid")
 
 
 def check_token_type(header: dict[str, Any], claims: dict[str, Any], issuer: Issuer) -> None:
@@ -27,14 +34,38 @@ def check_token_type(header: dict[str, Any], claims: dict[str, Any], issuer: Iss
     if not issuer.strict:
         return
     if header_type not in HEADER_TYPES[issuer.token]:
+        hint += "; if you did, set strict = false in [[oidc.issuers]]"
         raise rejected(f"its typ header is not that of an {issuer.token} token", hint)
     if issuer.token == "id":
         _check_id_token(claims, issuer)
-    elif header_type != "at+jwt" and claims.get("typ") != "Bearer" and claims.keys().isdisjoint(ACCESS_CLAIMS):
+    elif header_type != "at+jwt" and _is_id_token(claims, issuer):
         raise rejected(
             "nothing marks it as an access token",
-            f'{hint}; if this issuer has only ID tokens, as CI systems do, set token = "id" in [[oidc.issuers]]',
+            f'{hint}; if the provider does not mark them, set token = "id" or strict = false in [[oidc.issuers]]',
         )
+
+
+def _is_id_token(claims: dict[str, Any], issuer: Issuer) -> bool:
+    """Return whether a token looks like an ID token of a provider whose access tokens look different."""
+    if claims.get("typ") == "Bearer" or not claims.keys().isdisjoint(ACCESS_CLAIMS) or _is_from_dex(claims):
+        return False
+    return issuer.client_id in _audiences(claims) or not claims.keys().isdisjoint(ID_CLAIMS)
+
+
+def _is_from_dex(claims: dict[str, Any]) -> bool:
+    """Recognize Dex, whose access tokens are ID tokens. Its `sub` is a protobuf message of a user and a connector."""
+    try:
+        message = urlsafe_b64decode(f"{claims.get('sub')}==")
+    except ValueError:
+        return False
+    if len(message) < 2 or message[0] != 0x0A:  # the tag of field 1, which its length follows
+        return False
+    rest = message[2 + message[1] :]
+    return len(rest) > 2 and rest[0] == 0x12 and rest[1] == len(rest) - 2
+
+
+def _audiences(claims: dict[str, Any]) -> list[Any]:
+    return claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
 
 
 def _check_id_token(claims: dict[str, Any], issuer: Issuer) -> None:
@@ -42,9 +73,8 @@ def _check_id_token(claims: dict[str, Any], issuer: Issuer) -> None:
     for name, types in (("iat", (int, float)), ("sub", (str,))):
         if type(claims.get(name)) not in types:
             raise rejected(f"it has no {name} claim", f"make the provider add {name} to its tokens")
-    clients = (issuer.client_id,) if issuer.client_id else issuer.audiences
-    if "azp" in claims and claims["azp"] not in clients:
-        raise rejected("it was issued to another client (azp)")
-    audiences = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
-    if any(audience not in issuer.audiences for audience in audiences):
+    own_names = (claims["sub"], claims.get("email"))  # A Google service account is its own client.
+    if "azp" in claims and claims["azp"] not in (issuer.client_id, *issuer.audiences, *own_names):
+        raise rejected("it was issued to another client (azp)", "if you trust that client, add it to `audience`")
+    if any(audience not in issuer.audiences for audience in _audiences(claims)):
         raise rejected("it is also meant for another audience", "if you trust that audience, add it to `audience`")
