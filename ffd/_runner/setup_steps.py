@@ -126,6 +126,13 @@ def fetch_inputs(setup: Setup) -> None:
         setup.env[INPUTS_VARIABLE] = json.dumps(dict(versions[:MAX_INPUTS_COUNT]))
 
 
+def _check_bucket_versions(setup: Setup) -> None:
+    if setup.bucket_versions and setup.plan["keeps_checkpoint"] and setup.rank == 0:
+        from ffd._runner.inputs.bucket_versions import check_versions
+
+        check_versions(setup)
+
+
 def _link_shared(setup: Setup, uri: str, path: str) -> bool:
     """Link `path` to the machine's shared copy of the input `uri`. Return False if the task needs a private copy."""
     shared = setup.shared_inputs
@@ -289,6 +296,7 @@ STEPS: tuple[Callable[[Setup], None], ...] = (
     _copy_original_checkpoint,
     _inspect_checkpoint,
     fetch_inputs,
+    _check_bucket_versions,
     _write_files,
     _link_checkpoint,
     _provide_shell,

@@ -103,6 +103,7 @@ The rules for changing the format follow the list of versions:
     * `Spec.run_inputs`, `AwaitedRun.outputs`, `Workflow.gpu_time` and the meta rows `gpu-time/ID`.
     * Triggers: `Timetable.on`, and the records `schedule-trigger/…` and `schedule-success/…`. Schedules record their
       `release`, and have the events `ScheduledRunOmitted` and `ScheduleTaken`.
+    * The records `input-versions/…`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:

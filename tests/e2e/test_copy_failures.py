@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
+import sqlite3
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,6 +22,7 @@ from support.e2e.staging import WAIT_S, causes, stored, submit, succeed
 from support.forked_cli import run_ffd
 from support.scripts import PYTHON
 from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
+from support.waiting import eventually
 
 import ffd
 from ffd._runner.artifacts import store
@@ -188,6 +191,48 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
 
 def copying(script: str, to: str, **fields: Any) -> dict[str, Any]:
     return {"run": script, "artifacts": {"out": {"path": "out", "to": f"{ROOT}/{to}"}}, **fields}
+
+
+@pytest.mark.server
+def test_a_task_resumes_with_changed_objects_only_if_the_user_agrees(
+    daemon: RealDaemon, s3: SimpleNamespace, tmp_path: Path
+) -> None:
+    def training(prefix: str, saves: bool = True, **fields: Any) -> dict[str, Any]:
+        obstore.put(s3.client, f"{prefix}/part", b"old")
+        script = f"""if [ "$FFD_ATTEMPT" = 1 ]; then
+            {'touch "$FFD_CHECKPOINT_DIR/step"' if saves else "true"}
+            touch {tmp_path}/$FFD_TASK.started; until [ -e {tmp_path}/go ]; do sleep 0.05; done; exit 1
+        fi; cat in/part"""
+        return reading(script, f"{ROOT}/{prefix}/", checkpoint=True, retry=RETRY, **fields)
+
+    tasks = {
+        "changed": training("growing"),
+        "accepting": training("growing", accept_doubts=["changed_input"]),
+        "unsaved": training("growing", saves=False),
+        "same": training("fixed"),
+    }
+    run = submit(daemon, tasks, defaults=s3.defaults)
+    eventually(lambda: len(list(tmp_path.glob("*.started"))) == len(tasks), timeout_s=WAIT_S)
+    obstore.put(s3.client, "growing/part", b"new")
+    (tmp_path / "go").touch()
+    run.wait(WAIT_S)
+    kind, message = causes(daemon, run)["changed"]
+    assert kind == "input" and f"{ROOT}/growing/ has changed since the checkpoints were saved" in message
+    assert f"`ffd retry {run.handle}`" in message and "accept_doubts: [changed_input]" in message
+    assert [run[name].outputs["v"] for name in ("accepting", "unsaved", "same")] == ["new", "new", "old"]
+
+    env = {"HOME": str(tmp_path), "FFD_ADDRESS": daemon.address}
+    retried = run_ffd("retry", run.handle, "--wait", env=os.environ | env)
+    assert retried.returncode == 0, retried.stderr
+    assert run["changed"].outputs == {"v": "new"}
+
+    def records_count() -> int:
+        with closing(sqlite3.connect(f"file:{daemon.state}/ffd.db?mode=ro", uri=True)) as database:
+            return database.execute("SELECT count(*) FROM meta WHERE name LIKE '~input-versions/%'").fetchone()[0]
+
+    assert records_count() == 3
+    assert run_ffd("rm", run.handle, "--yes", env=os.environ | env).returncode == 0
+    eventually(lambda: records_count() == 0, timeout_s=WAIT_S)
 
 
 @pytest.mark.server

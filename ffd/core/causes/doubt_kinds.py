@@ -38,5 +38,6 @@ DoubtKind = Literal[
     "discarded_output",  # Only stored. A task that accepts it succeeds although an output could not be stored.
     "broken_gpu",  # Items that stay failed did so on one GPU, while the other items of their task ran well.
     "removed_files",  # Only stored. A task that accepts it may run after the deletion of upstream files.
+    "changed_input",  # Never raised. A task that accepts it may resume although its bucket inputs have changed.
 ]
 KINDS: Final[frozenset[str]] = frozenset(get_args(DoubtKind))

@@ -13,6 +13,7 @@ A *phase* names what a replica is doing around its program, or what it asks for.
     "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
     "checkpoints" records a match of `checkpoint.each`         always
     "evictions"   answers with the order of their eviction     always
+    "inputs"      compares the versions of bucket inputs       they fit the checkpoints (`input_versions`)
     "dumps"       records what the flight recorder showed      always
     "keepalive"   notes that it can hear the task              always
     other text    shows the text in `ffd why`                  always
@@ -51,6 +52,7 @@ from ffd.core.reports import (
 from ffd.core.row_parts.rank_states import Rank, RankState, ReplicaDumps
 from ffd.core.spec import STORED_SCHEME, Gang
 from ffd.daemon.backend import uploads
+from ffd.daemon.backend.input_versions import compare_inputs
 from ffd.daemon.backend.kept_checkpoints import answer_scan
 from ffd.daemon.execution.ephemeral import AttemptLiveness
 from ffd.daemon.execution.long_polls import item_key
@@ -84,6 +86,8 @@ async def report_phase(
         return StagingState(True)
     if phase in ("checkpoints", "evictions"):
         return await answer_scan(term, attempt, parts, with_order=phase == "evictions")
+    if phase == "inputs":
+        return await compare_inputs(term, attempt, item, parts)
     if phase == "dumps":
         await term.inbox.tell(DumpsRead(attempt, rank, parse_dumps(parts)))
         return StagingState(True)

@@ -26,7 +26,7 @@ from ffd.daemon.backend.engine import DaemonEngine
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.jobs.archiver import Archiver
 from ffd.daemon.jobs.removals import DELETING, log_removals, note_removal, unless_full
-from ffd.daemon.jobs.run_secret_cleanup import delete_unused_run_secrets
+from ffd.daemon.jobs.run_record_cleanup import delete_unused_run_records
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.interfaces import optional
@@ -59,7 +59,7 @@ class Retention:
         self._engine = engine
         self._orphans: Orphans | None = None
         self._removed = 0  # by the current sweep
-        self._has_unused_secrets = True  # whether a run may have left the store without its keys
+        self._has_unused_records = True  # whether a run may have left the store without its records
         self._last_removed = 0  # under a steady load, the next sweep has as much to do
         archive = deps.settings.plugins.get("archive")
         self._archive_ttl_ms: int = archive.ttl_ms if archive else 0
@@ -102,7 +102,7 @@ class Retention:
         steps: dict[str, Callable[[LoadedTerm], Awaitable[None]]] = {"retention": self._delete_expired}
         if term.archive is not None:
             steps |= {"archive_ttl": self._expire_archive, "archive": self._archive_expired}
-        steps["secrets"] = self._delete_run_secrets
+        steps["secrets"] = self._delete_run_records
         if term.cleanup.has_settings:  # otherwise, a replaced database would hide the policy for the files
             steps["orphans"] = self._remove_orphans
         self._removed, errors = 0, []
@@ -202,9 +202,9 @@ class Retention:
         if self._archive_ttl_ms:
             await term.archive.delete_packs(now_ms - self._archive_ttl_ms)
 
-    async def _delete_run_secrets(self, term: LoadedTerm) -> None:
-        if self._removed or self._has_unused_secrets or term.cleanup.problems:
-            self._has_unused_secrets = not await delete_unused_run_secrets(term, self._deps.store)
+    async def _delete_run_records(self, term: LoadedTerm) -> None:
+        if self._removed or self._has_unused_records or term.cleanup.problems:
+            self._has_unused_records = not await delete_unused_run_records(term, self._deps.store)
 
     async def _remove_orphans(self, term: LoadedTerm) -> None:
         from ffd.daemon.jobs.orphans import Orphans  # imports cold logs, which most daemons never need at startup
