@@ -641,3 +641,11 @@ def test_a_build_is_valid_until_a_path_that_it_used_changes(
     assert current(record, str(tmp_path)) == record
     assert all(map(is_noticed, ["read", "listed/b", "v1", "link", "optional.cfg"]))
     assert {is_noticed(name) for name in ("unread", "other/b", "listed/a")} == {not has_inotify}
+
+
+@pytest.mark.skipif(not shutil.which("python3", path=os.defpath), reason="the system has no python3")
+def test_without_a_path_the_build_finds_the_interpreter_that_the_lock_names(machine: Machine, monkeypatch) -> None:
+    del machine.env["PATH"]
+    monkeypatch.delenv("PATH")
+    venv = machine.build(machine.resolve(requirements=["low"]))
+    assert subprocess.run([venv / "bin/python", "-c", "import low"], check=False).returncode == 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -21,6 +22,7 @@ _RETRY_DELAYS_S = (2, 4, 8, 16, 30, 30, 30)  # after uv's own retries, which end
 _FFD_HINT = "remove flowforge-daemon from the requirements, because a task can import ffd without it"
 _TRANSIENT = re.compile(r"Request failed after \d+ retr|HTTP status server error|429 Too Many Requests")
 DEFAULTS = {
+    "PATH": os.defpath,  # ffd looks for python3 there if a task has no PATH, but uv would search nowhere
     "UV_LOCK_TIMEOUT": "3600",  # by default uv gives up after 300 s if another process is installing the same package
     "UV_PYTHON_PREFERENCE": "system",
     "UV_NO_PROGRESS": "1",
