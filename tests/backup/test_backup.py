@@ -620,6 +620,25 @@ def test_a_file_that_cannot_be_examined_is_not_taken_for_a_missing_one(site: Ins
     assert "Too many levels of symbolic links" in error
 
 
+@pytest.mark.parametrize("name", ["ffd.db", "secret.keys", "token.key"])
+def test_a_restore_does_not_replace_a_file_that_it_cannot_examine(site: Installation, name: str) -> None:
+    write(site.state / "secret.keys", b"k" * 40)
+    write(site.state / "token.key", b"t" * 32)
+    back_up(site, "--include-keys")
+    path = site.state / name
+    path.unlink()
+    path.symlink_to(name)
+    assert "Too many levels of symbolic links" in site.ffd("restore", "b", "--replace", code=None).stderr
+    assert path.is_symlink()
+
+
+def test_fsck_does_not_take_a_database_that_it_cannot_examine_for_a_missing_one(site: Installation) -> None:
+    path = site.state / "ffd.db"
+    path.unlink()
+    path.symlink_to(path.name)
+    assert "Too many levels of symbolic links" in site.ffd("fsck", code=None).stderr
+
+
 def test_a_full_disk_leaves_earlier_backups_whole_and_no_partial_one(site: Installation, monkeypatch) -> None:
     monkeypatch.setattr(repository, "PACK_BYTES", 1)
     with small_disk(site.home / "b", "4m") as disk:

@@ -276,7 +276,7 @@ def test_a_pod_with_a_volume_does_not_wait(tmp_path, monkeypatch):
         ({"shared": None, "stores_unsaved": True}, False),
     ],
 )
-def test_a_pod_stores_the_files_that_its_function_did_not_return(tmp_path, plan, is_stored):
+def test_a_pod_stores_the_files_that_its_function_did_not_return_except_credentials(tmp_path, plan, is_stored):
     gang = Gang(tmp_path, 1, inputs={}, **plan)
     [setup] = gang.setups
     setup.env["FFD_RUN"] = "main.1"
@@ -286,6 +286,10 @@ def test_a_pod_stores_the_files_that_its_function_did_not_return(tmp_path, plan,
     (work / "models/a").mkdir(parents=True)
     for name in ("models/a/best.pt", "models.txt", "train.log", "id_rsa"):
         (work / name).write_text(name)
+    (work / ".aws").mkdir()
+    (work / ".aws/credentials").write_text("made up")
+    (work / "models/tls.pem").write_text("-----BEGIN PRIVATE KEY-----\nbWFkZXVw\n")
+    (work / "prod.env").write_text("HF_TOKEN=hf_madeup_0123456789")
     parsed = parse_artifacts("\n".join(record.line() for record in files.unsaved_doubts("")).encode())
     assert [doubt.kind for doubt in parsed.doubts] == ["unsaved_file"]
     assert bool(parsed.warnings) == is_stored
