@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 FILES = {
     "clean.sh": "rm -rf ./scratch/$SLURM_JOB_ID",
+    "named.sh": "rm -f old; echo $SLURM_JOB_ID >id",
     "job.sh": "#SBATCH -N 2\ntrue",
     "prep.sh": "true",
     "seed.sh": "echo ${SEED:-0}",
@@ -41,7 +42,7 @@ WARNED = [
     Fault({"run": "true", "image": "python:3.12"}, "`image` is ignored"),
     Fault({"run": "bash job.sh"}, "#SBATCH lines in job.sh"),
     Fault({"run": "#SBATCH -N 2\ntrue"}, "#SBATCH lines in `run`"),
-    Fault({"run": "bash clean.sh", "inherit_env": False}, "could delete the wrong files"),
+    Fault({"run": "bash named.sh", "inherit_env": False}, "could delete the wrong files"),
     Fault({"run": "true", "resources": {"cpus": 4000}}, "will never run here"),
     Fault({"run": "true", "secrets": {"KEY": "no/KEY"}}, "no/KEY"),
     Fault({"run": "python resume.py", "foreach": [1, 2]}, "has last.ckpt", ("snapshot",)),
@@ -54,6 +55,7 @@ REFUSED = [
     Fault({"run": "bash seed.sh", "cache": True}, "seed.sh reads SEED"),
     Fault({"run": "true", "foreach": [1, 2], "checkpoint": {"path": "own"}}, "items share", ("directory",)),
     Fault({"run": "bash clean.sh"}, "could delete the wrong files"),
+    Fault({"run": "bash clean.sh", "inherit_env": False}, "could delete the wrong files"),
     Fault({"run": "true", "retries": 1}, "retries"),
     Fault({"sbatch": ["job.sh"]}, "does not support `sbatch`"),
     Fault({"run": "true", "inputs": {"x": ARTIFACT}}, "of the project other"),

@@ -164,8 +164,9 @@ def test_the_registry_login_of_the_daemon_is_withheld(monkeypatch, pulls_images)
         ("rm -rf s/$SLURM_JOBID", {}, "refused"),
         ("d=s/${SLURM_JOB_ID}\ntrap '/bin/rm -r $d' EXIT", {}, "refused"),
         ("echo done; rm -r s/$SLURM_JOB_ID-*", {}, "refused"),
-        ("rm -r s/$SLURM_JOB_ID", {"inherit_env": False}, "warned"),
-        ("rm -r s/$SLURM_JOB_ID", {"run": "time sh job.sh"}, "warned"),
+        ("rm -r s/$SLURM_JOB_ID", {"inherit_env": False}, "refused"),
+        ("rm old; train --name $SLURM_JOB_ID", {"inherit_env": False}, "warned"),
+        ("rm -r s/$SLURM_JOB_ID", {"run": "time sh job.sh"}, "refused"),
         ("rm -r s/$SLURM_JOB_ID", {"run": "cd $PWD && sh job.sh"}, "refused"),
         ("train --rm --out s/$SLURM_JOB_ID", {}, "warned"),
         ("train -n $SLURM_CPUS_PER_TASK", {}, "warned"),
@@ -182,10 +183,51 @@ def test_an_unset_variable_of_slurm_is_reported(script, fields, expected, is_inl
     tasks = compile_source(json.dumps({"tasks": {"t": task}}).encode(), "w.json").spec.tasks
     try:
         scripts = job_scripts(tasks)
-        result = "warned" if scripts.inline or scripts.warnings(lambda path: script.encode()) else "accepted"
+        warnings = scripts.warnings(lambda path: script.encode())
+        result = "warned" if scripts.inline or warnings else "accepted"
     except Refusal:
         result = "refused"
     assert result == expected
+
+
+NESTED_SCRIPTS = {
+    "outer.sh": b"cd sub && source lib.sh",
+    "sub/lib.sh": b'scratch="/s/${SLURM_JOB_ID}"\ntrap \'rm -r "$scratch"\' EXIT',
+    "clean.sh": b"rm -r s/$SLURM_JOB_ID",
+    "ids.sh": b"export SLURM_JOB_ID=$$",
+    "loop.sh": b"sh loop.sh",
+}
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize(
+    ("command", "refused_script"),
+    [
+        ("rm -r s/$SLURM_JOB_ID", "the command"),
+        ('cd "s/$SLURM_ARRAY_JOB_ID" && /bin/rm -r *', "the command"),
+        ("bash outer.sh", "sub/lib.sh"),
+        ("srun bash outer.sh", "sub/lib.sh"),
+        ("source ids.sh; bash outer.sh", ""),
+        ("srun --gpus 1 bash outer.sh", ""),
+        ("sbatch clean.sh; sh loop.sh", ""),
+        ("job=$(sbatch --wrap 'rm -r s/$SLURM_JOB_ID')", ""),
+        ("cat >job <<'END'\nrm -r s/$SLURM_JOB_ID\nEND", ""),
+        ("rm job; echo 'rm -r s/$SLURM_JOB_ID' >job", ""),
+        ("rm old; submit --log 's/$SLURM_JOB_ID' \"s/\\$SLURM_JOB_ID\"", ""),
+        ("rm -r s/${SLURM_JOB_ID:-own} s/${SLURM_JOBID:?}", ""),
+        ('if test -n "$SLURM_JOB_ID"; then sh clean.sh; fi', ""),
+        ("train --out s/$SLURM_JOB_ID  # rm it later", ""),
+    ],
+)
+def test_a_path_with_an_unset_job_id_is_not_deleted(command, refused_script):
+    document = {"tasks": {"t": {"command": ["sh", "-c", command]}}}
+    scripts = job_scripts(compile_source(json.dumps(document).encode(), "w.json").spec.tasks)
+    script = ""
+    try:
+        scripts.warnings(NESTED_SCRIPTS.get)
+    except Refusal as refusal:
+        script = refusal.message.partition(" reads $SLURM_")[0]
+    assert script == refused_script
 
 
 @pytest.mark.process
@@ -199,7 +241,8 @@ def test_a_script_cleans_up_only_its_own_scratch_directory(user):
         '[ "$SLURM_SUBMIT_DIR" -ef . ] && echo "in place with $SLURM_CPUS_PER_TASK"'
     )
     remedy = "SLURM_JOB_ID=${SLURM_JOB_ID:-$FFD_RUN-$FFD_TASK-$FFD_ITEM}"
-    for line in ("-- bash job.sh", f"--sweep i=1 -- bash {script} {{i}}"):
+    (user.home / "work/outer.sh").write_text("bash job.sh")
+    for line in ("-- bash job.sh", f"--sweep i=1 -- bash {script} {{i}}", "--code . -- bash outer.sh"):
         refused = user._ffd("run", "--cpus", "1", *line.split())
         assert refused.returncode and remedy in refused.stdout, refused.stdout
     script.write_text(f"{remedy}\n{script.read_text()}")

@@ -8,7 +8,8 @@ is refused if it reads a missing one and also runs `rm`, because this line would
 
     rm -rf /scratch/$USER/$SLURM_JOB_ID
 
-ffd sets no job ID, because MPI and training libraries would then expect Slurm to have started their processes.
+`job_id_paths` refuses such a path in any task, and also in nested scripts. ffd sets no job ID, because `srun`, MPI and
+training libraries would then expect Slurm to have started their processes.
 
 These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`. Job scripts
 also get the checks in `cut_off_commands` and `mistakes.foreign_variables`, and in a gang those in
@@ -27,6 +28,7 @@ from ffd._portable.cut_off_commands import script_file_warnings
 from ffd._portable.mistakes import CertainMistake, as_warning
 from ffd._portable.program_files import FILE_BYTES, Read
 from ffd._portable.shell_commands import ShellScript
+from ffd.api.submit.job_id_paths import USE_SBATCH, TaskCode, handled_variables, refuse_unsafe_rm, remedy
 from ffd.compiler.mistakes.distributed import (
     is_rank_unset,
     may_have_several_gpus,
@@ -39,7 +41,7 @@ from ffd.compiler.mistakes.programs import may_leave_jobs
 from ffd.compiler.sbatch import script_candidates
 from ffd.core.packed_env import declared_variables, inherits_env
 from ffd.core.spec import Task
-from ffd.core.spec_rules.command_text import command_of
+from ffd.core.spec_rules.command_text import command_of, with_placeholders
 from ffd.core.workflow.inheritance import inheritance_of
 from ffd.errors import Refusal
 from ffd.plugins.support.cut_off_arguments import cut_off_warnings, quote_command
@@ -47,11 +49,9 @@ from ffd.plugins.support.cut_off_arguments import cut_off_warnings, quote_comman
 SCRIPTS_COUNT = 32  # Further scripts of a workflow are not read.
 NAMES_COUNT = 8  # A message names no further variables.
 CUT_OFF_WARNINGS_COUNT = 8  # about the scripts in one workflow file
-USE_SBATCH = "to run a job script unchanged, use `sbatch: [SCRIPT]` or `ffd run --sbatch -- SCRIPT`"
 _DIRECTIVE = re.compile(rb"^#SBATCH\s", re.MULTILINE)
 _COMMENT_OR_MESSAGE = re.compile(r"^[ \t]*+(?:#.*|echo [^\n;&|>]*+$)", re.MULTILINE)
 _READ = re.compile(r"(?<!\\)\$(?:\{(?!\w++:?[-+?=]))?(SLURM_\w++)")  # `${NAME:-default}` does not count
-_SET_OR_TESTED = re.compile(r"""\b(SLURM_\w++):?=|\[ -[nzv] ["${]*+(SLURM_\w++)""")
 _MAIL_OPTION = re.compile(r"--mail-type(?:=|\s++)(?![\"']?NONE\b)", re.IGNORECASE)
 _DELETES = re.compile(r"(?<![\w-])rm\s")
 
@@ -80,6 +80,7 @@ class JobScripts(NamedTuple):
         fanout_paths: Those of them that a fan-out submits once for each item, with the task's name.
         last_paths: The files with which a task ends, so that their background jobs would be killed.
         run_paths: The files that a task certainly runs. After `cd sub; bash job.sh`, `paths` also has ./job.sh.
+        codes: The tasks that run a script or name a variable of Slurm.
     """
 
     inline: tuple[str, ...]
@@ -88,6 +89,7 @@ class JobScripts(NamedTuple):
     fanout_paths: dict[str, str] = {}
     last_paths: frozenset[str] = frozenset()
     run_paths: frozenset[str] = frozenset()
+    codes: tuple[TaskCode, ...] = ()
 
     @property
     def files(self) -> list[str]:
@@ -99,6 +101,8 @@ class JobScripts(NamedTuple):
         warnings = []
         for (path, use), task in self.paths.items():
             warnings += self._findings(path, _check(task, path, scripts[path], use))
+        for code in self.codes:
+            refuse_unsafe_rm(code, read)
         for path, script in scripts.items():
             text = script.decode(errors="replace")
             warnings += cut_off_warnings(path, text)
@@ -123,6 +127,7 @@ def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobSc
     fanout_paths: dict[str, str] = {}
     last_paths: set[str] = set()
     run_paths: set[str] = set()
+    codes: list[TaskCode] = []
     mistakes: list[str] = []  # the certain mistakes of the first inline file that has any
     for task in tasks:
         names.setdefault(task.script or _quoted_command(task), f"the script of `{task.name}`")
@@ -140,9 +145,12 @@ def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobSc
         if "#SBATCH" in task.script and _has_directives(task.script.encode()):
             inline = inline or [_warning(task.name, "`run`")]
         command = command_of(task)
-        if not (scripts := _scripts(command)):
+        scripts = _scripts(command)
+        if not scripts and "SLURM_" not in command:
             continue
         variables = _variables(task, command)
+        if len(codes) < SCRIPTS_COUNT:
+            codes.append(_code_of(task, command, variables))
         is_gang = task.gang.replicas > 1 or task.gang.is_single
         has_world_size = is_gang and may_have_several_gpus(task) and not sets_world_size(command)
         lacks_rank = is_rank_unset(task) and not sets_rank(command)
@@ -168,7 +176,15 @@ def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobSc
     inline += islice(cut_off, CUT_OFF_WARNINGS_COUNT)
     warnings = tuple(dict.fromkeys((*mistakes, *inline)))
     sbatch_files = tuple(sbatch_paths)[:SCRIPTS_COUNT]
-    return JobScripts(warnings, paths, sbatch_files, fanout_paths, frozenset(last_paths), frozenset(run_paths))
+    return JobScripts(
+        warnings, paths, sbatch_files, fanout_paths, frozenset(last_paths), frozenset(run_paths), tuple(codes)
+    )
+
+
+def _code_of(task: Task, command: str, variables: frozenset[str]) -> TaskCode:
+    workdir = task.workdir if isinstance(task.workdir, str) else None
+    files = {path: with_placeholders(content) for path, content in task.files.items()}
+    return TaskCode(task.name, command, workdir, files, variables.union(task.secrets))
 
 
 def _last_scripts(command: str) -> set[str]:
@@ -209,18 +225,13 @@ def _scripts(command: str) -> dict[str, bool]:
 
 def _variables(task: Task, command: str) -> frozenset[str]:
     declared = [name for name in declared_variables(task.env) if name.startswith("SLURM_")]
-    variables = {"SLURM_CONF", *declared, *_handled(command)}
+    variables = {"SLURM_CONF", *declared, *handled_variables(command)}
     variables |= provided_variables(declared_variables(task.env), command)
     if inherits_env(task.env):
         variables |= {"SLURM_TMPDIR", "SLURM_SUBMIT_DIR"}
         if task.resources.cpu_millis:
             variables.add("SLURM_CPUS_PER_TASK")
     return frozenset(variables)
-
-
-def _handled(script: str) -> set[str]:
-    """Return the Slurm variables that a script sets or tests, and therefore does not rely on."""
-    return {assigned or tested for assigned, tested in _SET_OR_TESTED.findall(script)}
 
 
 def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
@@ -235,12 +246,10 @@ def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
         warnings.append(
             as_warning(f"in {path}, which `{task}` runs, {mistake.message}", mistake.hint, mistake.is_certain)
         )
-    if not (unset := sorted(set(_READ.findall(commands)) - use.variables - _handled(commands))[:NAMES_COUNT]):
+    if not (unset := sorted(set(_READ.findall(commands)) - use.variables - handled_variables(commands))[:NAMES_COUNT]):
         return warnings
     problem = f"{path} reads ${', $'.join(unset)}, which `{task}` does not get"
-    hint = f"{USE_SBATCH}; otherwise, set a value in `env` or at the top of the script"
-    if name := next((name for name in unset if name in ("SLURM_JOB_ID", "SLURM_JOBID")), ""):
-        hint += f", where you can write {name}=${{{name}:-$FFD_RUN-$FFD_TASK-$FFD_ITEM}}"
+    hint = remedy(unset)
     if _DELETES.search(commands):
         problem += ", so its `rm` could delete the wrong files"
         if use.may_refuse:

@@ -327,9 +327,10 @@ class Review(msgspec.Struct):
                 return read_file("/", path)
             return snapshot.read(path)
 
-        if scripts.files and self.snapshot:
+        has_scripts = bool(scripts.files or scripts.codes)
+        if has_scripts and self.snapshot:
             await self._inspect(lambda snapshot: check(partial(read_script, snapshot)))
-        elif scripts.files and self.base_dir and self.access.is_daemon_user:
+        elif has_scripts and self.base_dir and self.access.is_daemon_user:
             await _read_files(check, partial(read_file, self.base_dir))
         else:
             check(lambda path: None)
