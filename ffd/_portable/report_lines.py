@@ -33,6 +33,7 @@ WarningCode = Literal[
     "skipped",
     "partial",
     "dropped",
+    "unmerged",
     "apart",
     "uv",
     "others",

@@ -106,23 +106,42 @@ def test_a_wrong_path_leaves_the_other_artifacts_under_their_names(
     assert sorted(os.listdir("got")) == [str(rank) for rank in range(replicas)]
 
 
-SHARDS = """mkdir -p "out/a b/$FFD_RANK" logs; echo $FFD_RANK | tee out/config "out/a b/$FFD_RANK/w" out/.$FFD_RANK
+SHARDS = """mkdir -p "out/a b/$FFD_RANK" logs; echo $FFD_RANK | tee "out/a b/$FFD_RANK/w" out/.$FFD_RANK
+    echo 0 > out/config; ln -s config out/same; [ $FFD_RANK != 0 ] || echo new > out/updated
     ln -s config out/link-$FFD_RANK; [ $FFD_RANK != 0 ] || rm out/old; [ $FFD_RANK != 2 ] || echo last > logs/last"""
 
 
 def test_an_artifact_in_private_directories_has_the_files_of_all_ranks(daemon: RealDaemon) -> None:
     Path("out").mkdir()
     Path("out/old").write_text("in the snapshot")
+    Path("out/updated").write_text("in the snapshot")
     make = {"run": SHARDS, "gang": 3, "artifacts": {"out": {"path": "out"}, "last": {"path": "logs/last"}}}
     run = succeed(daemon, {"make": make}, code=".")
     out = Path(run["make"].outputs["out"]["uri"])
     files = {str(path.relative_to(out)): path.read_text().strip() for path in out.rglob("*") if path.is_file()}
-    expected = {"config": "0"}
+    expected = {"config": "0", "same": "0", "updated": "new"}
     for rank in "012":
         expected |= {f"a b/{rank}/w": rank, f".{rank}": rank, f"link-{rank}": "0"}
     assert files == expected
     assert Path(run["make"].outputs["last"]["uri"]).read_text() == "last\n"
     assert not run.doubts and not list(out.parents[1].rglob("*.copies"))
+
+
+@pytest.mark.parametrize(
+    ("path", "script"),
+    [
+        ("out", "echo $FFD_RANK > out/model"),
+        ("out/model", "echo $FFD_RANK > out/model"),
+        ("out", "[ $FFD_RANK = 0 ] || { sleep 0.1; echo 1 > out/old; }"),
+    ],
+)
+def test_a_rank_whose_file_differs_keeps_it_and_causes_a_doubt(daemon: RealDaemon, path: str, script: str) -> None:
+    Path("out").mkdir()
+    Path("out/old").write_text("in the snapshot")
+    make = {"run": script, "gang": 2, "timeout": {"idle": "1m"}, "artifacts": {"out": {"path": path}}}
+    (doubt,) = succeed(daemon, {"make": make}, code=".").doubts
+    original = doubt.partition("that of rank 1 is ")[2].partition("; ")[0]
+    assert Path(original).read_text() == "1\n"
 
 
 def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path) -> None:

@@ -90,6 +90,11 @@ _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
         "replicas wrote different files for {path} in artifact {name}, and only the lowest rank's is stored; to keep "
         "them all, make the artifact a directory, and give each rank its own file names in it",
     ),
+    "unmerged": (
+        "conflict in artifact ",
+        "replicas wrote different files with one name, and artifact {name} has only the lowest rank's; that of rank "
+        "{detail} is {path}; to keep them all, make the artifact a directory, and give each rank its own file names",
+    ),
     "unsaved": (
         "unsaved files of ",
         "the function saved files that it did not return, so ffd stored them before its pod was deleted; "
@@ -114,6 +119,7 @@ _DOUBTS = (
     "clash",
     "skipped",
     "dropped",
+    "unmerged",
 )  # the warnings that mean an artifact's content may be wrong
 
 

@@ -219,7 +219,8 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     offers = shlex.quote(f"{options.gang_dir}.copies")
     lines += [_RANK_COPIES.strip()] if merged else []
     if waits:
-        finish = [run]  # what the other ranks do
+        finish = [f'note_start {offers} "${rank}"'] if merged else []  # what the other ranks do
+        finish.append(run)
         for name in merged:
             arguments = f'"${artifact_variable(name)}" {shlex.quote(options.private_root)} {offers}/"${rank}"/{name}'
             finish.append(f"offer_copy {name} {arguments} || exit")
