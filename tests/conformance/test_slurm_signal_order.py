@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TextIO
 
 import pytest
@@ -24,6 +25,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
+UNUSED_PID = 1 << 30
 # It starts the supervisor. Given a replica's PID, a thread signals that replica, and stays awake until it gets a line.
 STEPD = """
 import os, pathlib, select, signal, subprocess, sys, threading
@@ -109,3 +111,22 @@ def test_exits_wait_only_while_slurmstepd_is_awake_and_not_forever(monkeypatch: 
     assert sender.is_stopping(1)
     monkeypatch.setattr(stops, "MAX_STEPD_WAIT_S", 0)
     assert not sender.is_stopping(1)
+
+
+@pytest.mark.parametrize(("is_hidden", "is_worker"), [(True, True), (True, False), (False, True)])
+def test_each_exit_waits_for_a_moment_if_slurmstepd_is_hidden(
+    monkeypatch: pytest.MonkeyPatch, is_hidden: bool, is_worker: bool
+) -> None:
+    def only_own_process(pid: int) -> SimpleNamespace:
+        if is_hidden and pid != os.getppid():
+            raise FileNotFoundError(pid)
+        return SimpleNamespace(name=b"python", parent=0 if pid == UNUSED_PID else UNUSED_PID)
+
+    if is_worker:
+        monkeypatch.setenv(stops.WORKER_VARIABLE, "n1")
+    with monkeypatch.context() as hidepid:
+        hidepid.setattr(stops.process_tree, "ProcessStat", only_own_process)
+        sender = stops.Stops(list, stops.SlurmStep())
+    assert sender.is_stopping(1) == (is_hidden and is_worker)
+    eventually(lambda: not sender.is_stopping(1), what="the end of the wait")
+    assert sender.is_stopping(2) == (is_hidden and is_worker)

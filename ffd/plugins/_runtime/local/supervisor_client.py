@@ -17,6 +17,7 @@ from ffd.host.open_files import INHERITED_FILES_COUNT
 from ffd.plugins._runtime.local import mask_secrets
 from ffd.plugins._runtime.local.log_pipes import read_capacity
 from ffd.plugins._runtime.local.prepare import INHERITED, Prepared
+from ffd.plugins._runtime.local.stops import WORKER_VARIABLE
 from ffd.plugins._runtime.local.supervisor import IN_USE, LOG, SOCKET
 
 _PROGRAM = str(Path(__file__).with_name("supervisor.py"))
@@ -255,7 +256,7 @@ def start_supervisor(root: str) -> None:
     ]
     # The last argument is the limit on open files with which the daemon was started.
     argv = [sys.executable, "-I", "-S", _PROGRAM, root, str(INHERITED_FILES_COUNT)]
-    env = {name: os.environ[name] for name in INHERITED if name in os.environ}
+    env = {name: os.environ[name] for name in (*INHERITED, WORKER_VARIABLE) if name in os.environ}
     pid = os.posix_spawn(sys.executable, argv, env, file_actions=actions, setsigmask=())
 
     _, status = os.waitpid(pid, 0)  # This process exits once it has forked the real supervisor.
