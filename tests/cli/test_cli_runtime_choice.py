@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,8 @@ import pytest
 from ffd._portable import contexts
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.session import Session
-from ffd.errors import Unavailable
+from ffd.errors import Refusal, Unavailable
+from ffd.host import cleaned_dirs
 from ffd.plugins.store import statedir
 
 
@@ -60,6 +62,37 @@ def test_a_state_directory_that_is_no_longer_private_is_not_used(network_home, h
             first.symlink_to(moved)
     assert contexts.default_state_dir() == f"{home}/state/ffd"
     assert prepared().state.text != str(first)
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize(
+    ("vendor", "site", "reason"),
+    [
+        ("q VAR 1777 root root 30d", None, "unused for 30d"),
+        ("D VAR 1777 root root -", None, "at every boot"),
+        ("#q VAR 1777 root root 30d\nq /other 1777 root root 1d", None, ""),
+        ("q VAR 1777 root root 30d", "q VAR 1777 root root -", ""),
+        ("q VAR 1777 root root 30d\nx VAR/ffd-*", None, ""),
+    ],
+)
+def test_a_parent_that_is_cleaned_up_needs_consent(network_home, home, monkeypatch, vendor, site, reason):
+    monkeypatch.setattr(cleaned_dirs, "RULE_DIRS", (home / "vendor", home / "site"))
+    for directory, rules in zip(cleaned_dirs.RULE_DIRS, (vendor, site), strict=True):
+        if rules is not None:
+            directory.mkdir()
+            (directory / "tmp.conf").write_text(rules.replace("VAR", str(network_home)))
+    if reason:
+        with pytest.raises(Refusal, match=reason) as refused:
+            prepared()
+        assert not list(network_home.iterdir())
+        subprocess.run(["sh", "-c", refused.value.hint.partition("run once: ")[2]], check=True)
+    assert Path(prepared().state.text).parent == network_home
+
+
+def test_a_parent_in_memory_is_refused(network_home, home, monkeypatch):
+    monkeypatch.setattr(statedir, "mounts", lambda: f"a / tmpfs rw\nb {home}/state nfs4 rw\n")
+    with pytest.raises(Refusal, match="is in memory"):
+        prepared()
 
 
 def test_a_chosen_state_directory_is_kept(network_home, home):

@@ -140,6 +140,7 @@ def _local_state_dir(default: str) -> str:
     if not parent:
         return default  # the store refuses it and says why
     link = contexts.host_link(default)
+    _refuse_cleaned(parent, link, statedir.filesystem_of(Path(parent).resolve(), mounts))
     try:
         os.makedirs(default, mode=0o700, exist_ok=True)
         if os.path.islink(link) and not contexts.linked_state_dir(default):
@@ -156,6 +157,22 @@ def _local_state_dir(default: str) -> str:
         raise Refusal(f"cannot set up a local state directory: {error}", hint=hint) from None
     terminal.say(f"{default} is on a network file system, so ffd keeps its state in {created} on this machine")
     return created
+
+
+def _refuse_cleaned(parent: str, link: str, filesystem: str) -> None:
+    """Raise `Refusal` if this machine would delete a state directory in `parent`. `link` would lead to it."""
+    from ffd.host.cleaned_dirs import cleanup_of
+
+    template = f"ffd-{os.getuid()}-XXXXXXXX"
+    cleanup = f"{parent} is in memory" if filesystem == "tmpfs" else cleanup_of(parent, template)
+    if not cleanup:
+        return
+    accept = f'mkdir -p {shlex.quote(os.path.dirname(link))} && ln -sfn "$(mktemp -d {parent}/{template})"'
+    raise Refusal(
+        f"your home is on a network file system, and {cleanup}, so your runs, logs and stored artifacts could be lost",
+        hint="choose a permanent directory on a local disk with `export FFD_STATE=DIR`; "
+        f"or to accept the loss, run once: {accept} {shlex.quote(link)}",
+    )
 
 
 def _is_safe_parent(path: str) -> bool:
