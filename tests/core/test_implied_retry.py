@@ -127,6 +127,15 @@ def test_a_file_that_is_saved_at_a_stop_counts_only_at_the_time_limit(timeout: s
     assert result(cluster) == expected
 
 
+def test_restarts_after_a_timeout_end_without_metrics_if_nothing_new_is_saved() -> None:
+    cluster = Cluster(nodes(), lambda attempt, rank: Behaviour(run_ms=DAY_MS))
+    cluster.send(submit(training("timeout: 2h", "{path: out, resume_after_timeout: true}")))
+    cluster.run(HOUR_MS)
+    cluster.send(CheckpointFound(cluster.of(ev.AttemptRunning)[-1].attempt, 0))
+    cluster.run(DAY_MS)
+    assert result(cluster) == ("failed", 4)
+
+
 @pytest.mark.parametrize(
     ("fields", "first_steps", "expected"),
     [
