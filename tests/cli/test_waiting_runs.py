@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 
 import pytest
-from support.cli.workstation import workstation
+from support.cli.workstation import COMMAND, workstation
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
@@ -55,6 +56,20 @@ def test_a_broken_chain_does_not_block_a_wait_for_all(home):
         machine.wait_until_nothing_is_left()
         assert machine.ffd("ls", "--state", "waiting", "-o", "name").stdout == "c.1\nb.1\n"
         machine.ffd("cancel", "--waiting")
+        machine.ffd("wait", "--all")
+
+
+@pytest.mark.safety
+def test_a_wait_for_all_reports_an_earlier_failure_once_to_the_script_that_submitted_it(home):
+    with workstation(home) as machine:
+        machine.ffd("submit", "--name", "early", "--", "false")
+        machine.ffd("submit", "--name", "awaited", "--", "false")
+        machine.ffd("wait", "awaited", code=1)
+        machine.wait_until_nothing_is_left()
+        another_script = ["sh", "-c", '"$@" wait --all; exit $?', "sh", *COMMAND]
+        subprocess.run(another_script, env=machine.env, start_new_session=True, check=True)
+        reported = machine.ffd("wait", "--all", code=1).stderr
+        assert "early.1" in reported and "awaited.1" not in reported
         machine.ffd("wait", "--all")
 
 

@@ -25,6 +25,7 @@ from ffd.display.results import final_output_lines, final_outputs, result_lines
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
+    from ffd.cli.running.unawaited import UnawaitedRuns
     from ffd.cli.running.unfinished import AwaitedRuns
     from ffd.client.client import Client
     from ffd.core.commands import Done
@@ -365,24 +366,29 @@ def wait(
     first one on the command line determines the code.
 
     --all takes the unfinished runs that `ffd ls` lists now, oldest first. One whose --after run has failed counts
-    as unsuccessful, and is left waiting. Runs that have already failed do not count, so to check a batch, pass the
-    names that `ffd submit` printed.
+    as unsuccessful, and is left waiting. A run that has already failed counts too, if the same script or shell
+    submitted it and has not waited for it since.
 
     With `-o json`, stdout has an object for each run, with its `state`, its `results` or else its final tasks'
     `outputs`, and the `cause` of a failure, also after a timeout. Runs that have ended need no daemon.
     """
     from ffd.cli.lifecycle import embedded, routing
     from ffd.cli.lifecycle.runtime_choice import other_hosts_hint
-    from ffd.cli.running.unfinished import AwaitedRuns, list_unfinished
+    from ffd.cli.running.unawaited import UnawaitedRuns
+    from ffd.cli.running.unfinished import AwaitedRuns, list_failed, list_unfinished
 
     if is_all == bool(targets):
         raise click.UsageError("specify either REF or --all")
 
     async def work(client: Client, has_daemon: bool = True) -> int:
         awaited = None
+        unawaited = UnawaitedRuns(session.config)
         if is_all:
-            pages = await list_unfinished(client, session.config.project.text)
+            project = session.config.project.text
+            pages = await list_unfinished(client, project)
             awaited = AwaitedRuns(client, pages)
+            pages += await list_failed(client, project, unawaited)  # second, so that no run fails unseen in between
+            pages = sorted({page.id: page for page in pages}.values(), key=lambda page: page.id)
         else:
             pages = [await client.get(target.workflow) for target in targets]  # report an invalid REF before waiting
         if not has_daemon:
@@ -395,7 +401,7 @@ def wait(
         if suspended and wanted == "ended":
             terminal.say(terminal.cell(f"waiting for suspended runs, which start no tasks: {some(suspended)}"))
         client._outlast_failovers()
-        return await _wait_for_each(client, pages, awaited, timeout_ms, wanted, form)
+        return await _wait_for_each(client, pages, awaited, unawaited, timeout_ms, wanted, form)
 
     async def read_saved_state() -> int:
         if is_all and not embedded.has_state(session.config) and not other_hosts_hint(session.config):
@@ -407,7 +413,13 @@ def wait(
 
 
 async def _wait_for_each(
-    client: Client, pages: list[WorkflowPage], awaited: AwaitedRuns | None, timeout_ms: int, wanted: str, form: str
+    client: Client,
+    pages: list[WorkflowPage],
+    awaited: AwaitedRuns | None,
+    unawaited: UnawaitedRuns,
+    timeout_ms: int,
+    wanted: str,
+    form: str,
 ) -> int:
     """Wait for the workflows in order, print each result, and return the exit code.
 
@@ -417,6 +429,7 @@ async def _wait_for_each(
     from msgspec.structs import replace
 
     code = exit_codes.OK
+    ended = []
     with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None) as limit:
         while pages:
             page, needed_retry = pages[0], ""
@@ -438,6 +451,10 @@ async def _wait_for_each(
             del pages[0]
             output.emit_object(page, form, str, page.handle)
             code = code or workflow_code
+            if page.state in ENDED:
+                ended.append(page.id)
+        for workflow in ended:  # not after a timeout, whose exit code reports no failure
+            unawaited.remove(workflow)
         return code
     problem = "has not ended" if wanted == "ended" else f"is not {wanted}"
     terminal.say(f"error: {pages[0].handle} {problem} after {terminal.duration(timeout_ms)}")

@@ -23,6 +23,7 @@ from ffd.cli.running.progress import MOST_TASKS_WITH_LOGS, Follower, make_view
 from ffd.cli.running.python_check import python_warnings
 from ffd.cli.running.run_summary import hints_for
 from ffd.cli.running.submit import CODE, may_have_code, report_snapshot
+from ffd.cli.running.unawaited import UnawaitedRuns
 from ffd.cli.session import KEY, ClientCommand, Session, keys_by_target, pass_session
 from ffd.cli.source import Source, parse_params, read_source, report_rejection
 from ffd.display import formatting, terminal
@@ -160,8 +161,13 @@ def retry(
         if runtime and not dry_run:
             runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
         checked = [(await pinned(client, target), keys[target]) for target in targets]
-        codes = [(await retry_one(client, target, own_key))[1] for target, own_key in checked]
-        return next(filter(None, codes), exit_codes.OK)
+        exit_code = exit_codes.OK
+        for target, own_key in checked:
+            done, code = await retry_one(client, target, own_key)
+            if done:
+                UnawaitedRuns(session.config).add(done.workflow)
+            exit_code = exit_code or code
+        return exit_code
 
     if dry_run:
         return session.read(work)

@@ -30,6 +30,7 @@ from ffd.cli.running.repeat import (
     with_own_files,
 )
 from ffd.cli.running.run_summary import Hints, hints_for
+from ffd.cli.running.unawaited import UnawaitedRuns
 from ffd.cli.session import Session, pass_session
 from ffd.cli.source import COMMAND_SOURCE, Source, collect_params, read_source, report_rejection
 from ffd.display import terminal
@@ -310,7 +311,7 @@ def submit(
         requests = [request_for(stored_source(repeat))]
     else:
         requests = [request_for(read_source(path, code_dir))._replace(path=path) for path in files]
-    batch = _Batch(session, requests, form)
+    batch = _Batch(session, requests, form, follows)
 
     async def work(client: Client) -> int:
         if generated:
@@ -341,8 +342,9 @@ class _Batch:
         exit_code: That of the first rejected submission, or 0.
     """
 
-    def __init__(self, session: Session, requests: list[WorkflowSubmission], form: str) -> None:
+    def __init__(self, session: Session, requests: list[WorkflowSubmission], form: str, follows: bool) -> None:
         self._session = session
+        self._follows = follows
         self._requests = requests
         self._form = form
         self._answered_count = 0
@@ -360,6 +362,8 @@ class _Batch:
                 error_code = report_rejection(refusal, request.source, filename)
                 self.exit_code = self.exit_code or error_code
             else:
+                if result.handle and not self._follows:
+                    UnawaitedRuns(self._session.config).add(result.workflow)
                 _print_result(result, request, self._form)
                 self.accepted.append((result, hints_for(self._session, request.path, request.code_dir)))
             self._answered_count += 1

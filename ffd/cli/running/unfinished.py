@@ -14,6 +14,7 @@ from ffd.display import formatting, terminal
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
+    from ffd.cli.running.unawaited import UnawaitedRuns
     from ffd.client.client import Client
     from ffd.core.pages import WorkflowPage
 
@@ -46,6 +47,24 @@ async def list_unfinished(client: Client, project: str) -> list[WorkflowPage]:
     states = ("accepted", "running", "suspended")
     pages = await fetch_workflows(client, sys.maxsize, archived=False, project=project, states=states)
     return pages[::-1]
+
+
+async def list_failed(client: Client, project: str, unawaited: UnawaitedRuns) -> list[WorkflowPage]:
+    """List the project's failed runs among `unawaited`, and forget the runs that have ended otherwise."""
+    failed = []
+    for workflow in unawaited.workflows():
+        try:
+            page = await client.get(str(workflow))
+        except Refusal as refusal:
+            if refusal.code not in ("not_found", "forbidden"):
+                raise
+            unawaited.remove(workflow)
+            continue
+        if page.state in ("succeeded", "cancelled"):
+            unawaited.remove(workflow)
+        elif page.state == "failed" and (not project or f"{page.project}/".startswith(f"{project}/")):
+            failed.append(page)
+    return failed
 
 
 class AwaitedRuns:
