@@ -7,6 +7,7 @@ import sys
 
 import pytest
 from support.cli.workstation import COMMAND, workstation
+from support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
@@ -71,6 +72,11 @@ def test_a_wait_for_all_reports_an_earlier_failure_once_to_the_script_that_submi
         reported = machine.ffd("wait", "--all", code=1).stderr
         assert "early.1" in reported and "awaited.1" not in reported
         machine.ffd("wait", "--all")
+
+        machine.ffd("daemon", "start")
+        machine.ffd("retry", "early")
+        eventually(lambda: machine.json("get", "early")["state"] == "failed", what="the second failure")
+        machine.ffd("wait", "--all", code=1)
 
 
 @pytest.mark.parametrize("variable", ["FFD_ADDRESS", "FFD_CONFIG"])

@@ -161,13 +161,7 @@ def retry(
         if runtime and not dry_run:
             runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
         checked = [(await pinned(client, target), keys[target]) for target in targets]
-        exit_code = exit_codes.OK
-        for target, own_key in checked:
-            done, code = await retry_one(client, target, own_key)
-            if done:
-                UnawaitedRuns(session.config).add(done.workflow)
-            exit_code = exit_code or code
-        return exit_code
+        return _leave_running(session, [await retry_one(client, target, own_key) for target, own_key in checked])
 
     if dry_run:
         return session.read(work)
@@ -196,6 +190,14 @@ def retry(
         return runner.run()
 
     return _follow_each(follow, targets)
+
+
+def _leave_running(session: Session, results: list[tuple[Done | None, int]]) -> int:
+    """Remember the retried runs for `ffd wait --all`, and return the exit code of the first refused retry, or 0."""
+    for done, _ in results:
+        if done:
+            UnawaitedRuns(session.config).add(done.workflow)
+    return next((code for _, code in results if code), exit_codes.OK)
 
 
 async def _status_before(client: Client, target: refs.Target) -> tuple[WorkflowPage | None, dict[str, int]]:

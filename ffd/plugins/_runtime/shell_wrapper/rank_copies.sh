@@ -31,7 +31,7 @@ note_start() { { mkdir -p "$1/$2" && true >"$1/$2.start"; } 2>/dev/null || :; }
 
 # Test whether the current rank's program has written the file $1, and that differs from $2.
 conflicts() {
-  # shellcheck disable=SC3013 # dash and BusyBox have -nt, which passes over the snapshot's files without a process
+  # This passes over the snapshot's files without starting a process.
   [ ! "$offers/$rank.start" -nt "$1" ] || return 1
   if [ -L "$1" ] && [ -L "$2" ]; then
     [ "$(readlink "$1")" != "$(readlink "$2")" ] || return 1
@@ -44,6 +44,7 @@ conflicts() {
 note_conflict() {
   original=$(cat "$offer.origin")${1#"$offer"}
   printf 'ffd: artifact %s lacks the different file of rank %s: %s\n' "$name" "$rank" "$original" >&2
+  # shellcheck disable=SC2154 # from artifact_shell.sh
   [ -n "$has_told" ] || tell "$name" +unmerged "$rank" "${original%%"$ffd_newline"*}"
   has_told=1
 }
@@ -63,6 +64,7 @@ move_missing() {
 
 merge_copies() (
   name=$1; offers=$3; initial=$5; rank=1; has_told=
+  # shellcheck disable=SC2154 # from artifacts.py
   [ -z "$ffd_pause" ] || { printer=$(go_on "$1" & echo $!); trap 'kill -KILL "$printer"' EXIT; }
   while [ "$rank" -lt "$4" ]; do
     offer=$3/$rank/$1
