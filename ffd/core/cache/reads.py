@@ -23,6 +23,9 @@ from ffd.core.workflow.dag import Dag
 
 WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
 PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported
+UNCHECKED_WARNING: Final = (
+    "not cached"  # the key in `Item.warnings` of a result whose files the daemon could not examine
+)
 WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
 RESULT_BYTES: Final = 96 << 10  # the most that reads may add to one cached result
 CACHE_SHARE: Final = 8  # The items of a fan-out divide 1/8 of the cache among their reads, so that their results fit.

@@ -23,7 +23,7 @@ from ffd.core import events as ev
 from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
 from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, series_rerun_reason, unkeyed_inputs
 from ffd.core.cache.misses import explain_miss, key_parts, may_record
-from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT, added_reads, reads_limit_bytes
+from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT, UNCHECKED_WARNING, added_reads, reads_limit_bytes
 from ffd.core.effects import CheckArtifacts, ReadsCheck
 from ffd.core.handlers.doubts import raise_for_cached, raise_for_item
 from ffd.core.handlers.step_context import StepContext
@@ -359,6 +359,7 @@ def _is_cacheable(task: LiveTask, item: Item) -> bool:
 
     * It lacks a declared output, which another run might produce.
     * Its artifacts cannot be reused (see `is_reusable`).
+    * The daemon could not examine its files in time, so a later lookup could not tell whether they have changed.
     * The task has a work queue, so the result depends on which values the item happened to take.
     * A fresh run with the same key might give another result. That is so if `cache.files` were edited, or if the
       result builds on an outdated checkpoint or on older code.
@@ -369,6 +370,8 @@ def _is_cacheable(task: LiveTask, item: Item) -> bool:
         return False
     if not is_reusable(outputs, item.warnings, [name for name in spec.outputs if spec.is_artifact(name)]):
         return False
-    if task.row.work_queue is not None or EDITED_FILES_WARNING in (item.warnings or ()):
+    if task.row.work_queue is not None:
+        return False
+    if item.warnings and (EDITED_FILES_WARNING in item.warnings or UNCHECKED_WARNING in item.warnings):
         return False
     return not task.row.has_outdated_checkpoints and not task.row.has_older_code

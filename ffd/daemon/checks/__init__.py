@@ -12,8 +12,8 @@
 |                 | `used_versions`      | The file counts as unchanged |
 | `after_exit`    | `checkpoint_links`   | A doubt                      |
 |                 | `overwritten_models` | A warning                    |
-|                 | `named_data`         | A warning                    |
-|                 | `write_checks`       | A warning                    |
+|                 | `named_data`         | The result is not cached     |
+|                 | `write_checks`       | The result is not cached     |
 |                 | `edited_files`       | The file counts as edited    |
 | `before_hit`    | `cached_results`     | A cache miss                 |
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -31,6 +31,7 @@ from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd.core.cache.cache_key import render_task_or_role
 from ffd.core.cache.reads import (
     PACKAGES_NOTE,
+    UNCHECKED_WARNING,
     WRITERS_COUNT,
     WRITES_NOTE,
     declared_outputs,
@@ -148,14 +149,14 @@ class NamedData:
         """Return the reports with their `named_reads`. A path that several attempts name is examined once.
 
         First search the named paths, then the later outputs, and then the written files. After one search has timed
-        out, skip the attempts that still need one. They are `unsearched`, and get a warning.
+        out, skip the attempts that still need one. They are `unsearched`, and their results are not cached.
         """
         searches: dict[_Project, Search] = {}
         found: dict[AttemptId, list[Found]] = {}
         unsearched: set[AttemptId] = set()
         exits = [each for each in reports if isinstance(each, ReplicaExited) and self._needs_versions(each)]
         for attempt in dict.fromkeys(each.attempt for each in exits):
-            found[attempt] = [Found({}, [], ["the files that the command names"], {}, runs_python=False)]
+            found[attempt] = [_unread(["the files that the command names"])]
             if unsearched:
                 unsearched.add(attempt)
                 continue
@@ -201,14 +202,16 @@ class NamedData:
         """Add the note about the packages that the attempt's replicas have imported."""
         if report.named_reads is None or (current := self._state.current(report.attempt)) is None:
             return report
-        _, _, _, running = current
+        _, task, _, running = current
         modules = set(report.imports)
         if len(running.places) > 1:  # Only the last exit's notes are stored.
             modules = self._imports.setdefault(report.attempt.workflow, {}).setdefault(report.attempt, set())
             modules.update(report.imports)
         if not modules:
             return report
-        note, _ = await self._reader.read(partial(record_packages, tuple(modules)))
+        note, unread = await self._reader.read(partial(record_packages, tuple(modules)))
+        if unread and _must_record_files(task):
+            return replace(report, artifact_warnings=report.artifact_warnings | _unchecked_warning(unread))
         return replace(report, named_reads={**report.named_reads, PACKAGES_NOTE: note}) if note else report
 
     async def _record_writes(
@@ -232,7 +235,7 @@ class NamedData:
     async def _search(self, attempt: AttemptId, searches: dict[_Project, Search]) -> list[Found]:
         search, commands = await self._prepare(attempt, searches)
         found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
-        return [*(found or ()), Found({}, [], unread, {}, runs_python=False)]
+        return [*(found or ()), _unread(unread)]
 
     async def _prepare(self, attempt: AttemptId, searches: dict[_Project, Search]) -> tuple[Search, list[Command]]:
         """Return the search of an attempt's project, and the command of each of its roles."""
@@ -282,7 +285,11 @@ class NamedData:
         live, task, _, _ = current
         versions = {name: version for each in found for name, version in each.versions.items()}
         warnings = dict(report.artifact_warnings)
-        if names := list(dict.fromkeys([name for each in found for name in each.incomplete] + written.incomplete)):
+        unread = [*(name for each in found for name in each.unread), *written.unread]
+        incomplete = [*unread, *(name for each in found for name in each.incomplete), *written.incomplete]
+        if unread and _must_record_files(task):
+            warnings |= _unchecked_warning(unread)
+        elif names := list(dict.fromkeys(incomplete)):
             risk = f"a cache hit can miss an edit there; {_ADVICE}"
             if task.row.work_queue is not None:
                 retry = f"ffd retry {live.handle}/{report.attempt.task}"
@@ -321,7 +328,22 @@ class NamedData:
 
 
 def _unrecorded_writes() -> Written:
-    return Written(Note(), [], ["the files that the task wrote"])
+    return Written(Note(), [], [], unread=["the files that the task wrote"])
+
+
+def _unread(names: Sequence[str]) -> Found:
+    return Found({}, [], [], {}, runs_python=False, unread=names)
+
+
+def _must_record_files(task: LiveTask) -> bool:
+    """Return whether the state of a task's files decides if its result is reused."""
+    cache = task.vertex.spec.cache
+    return cache is not None and cache.rerun_on_change is not False and task.row.work_queue is None
+
+
+def _unchecked_warning(unread: Sequence[str]) -> dict[str, str]:
+    text = f"ffd could not examine {some(list(dict.fromkeys(unread)))} in time, so this result is not cached"
+    return {UNCHECKED_WARNING: f"{text}; check that file system, or set `cache: {{rerun_on_change: false}}`"}
 
 
 def _command(

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -41,8 +41,9 @@ MS_NS = 1_000_000  # An attempt's start is rounded down to milliseconds.
 class Written(NamedTuple):
     note: Note
     left_out: list[str]  # the files beside its outputs that may be data
-    incomplete: list[str]  # the paths that exceed a limit or did not answer
+    incomplete: list[str]  # the paths that exceed a limit
     inputs: Mapping[str, str] = {}  # the versions of upstream outputs that only seemed to be its own
+    unread: Sequence[str] = ()  # the paths that did not answer
 
 
 class WriteChecks:
@@ -107,7 +108,6 @@ class WriteChecks:
             await self._note_later_use(live, task, search, commands, logged)
         written, unread = await self._reader.read(examine)
         written = written or Written(Note(), [], [])
-        written.incomplete.extend(unread)
         self._watch(attempt.workflow, attempt.task, [written.note])
         if presumed and self._runs_elsewhere(live, attempt.task):  # They may be that run's unfinished files.
             written.note.written = {path: text for path, text in written.note.written.items() if path not in presumed}
@@ -118,7 +118,7 @@ class WriteChecks:
         foreign = earlier.union(inputs)
         written.note.written = {path: text for path, text in written.note.written.items() if path not in foreign}
         self._watch_outputs(live, attempt.task, written.note.written)
-        return written._replace(inputs=inputs)
+        return written._replace(inputs=inputs, unread=unread)
 
     def _upstream_outputs(
         self, live: LiveWorkflow, task: str, versions: Mapping[str, str], logged: Mapping[str, bool]

@@ -23,7 +23,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import PurePath
@@ -101,6 +101,7 @@ class Found(NamedTuple):
     incomplete: list[str]  # the paths that exceed a limit or cannot be read
     untouched: dict[str, int]  # the change times of the other files in directories that changed while the command ran
     runs_python: bool
+    unread: Sequence[str] = ()  # the paths that did not answer, which the caller adds
 
 
 class Writes(NamedTuple):
