@@ -150,7 +150,8 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         task, item, attempt: Where the failure happened. These fields identify its source when the cause is recorded on
             the workflow or on another task.
         lost_input: For the kind `input`, the path or URI of the input that was missing or had changed, or "" if no
-            task's artifact can be at fault. It is None for other kinds, and if the runtime did not report it.
+            task can be at fault. `task:NAME` stands for a task's undeclared files. It is None for other kinds, and if
+            the runtime did not report it.
         tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if another replica failed
             before `rank` had started, or if another replica's exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.

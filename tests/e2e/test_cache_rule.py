@@ -227,14 +227,33 @@ def test_an_intermediate_file_is_made_again_only_when_a_task_needs_it(daemon, cl
             assert hits(succeed(daemon, tasks)) == expected and Path("model.txt").read_text() == model
 
 
-def test_a_task_that_runs_without_an_intermediate_file_has_a_doubt_once(daemon):
+def test_an_intermediate_file_is_made_again_for_a_task_whose_artifact_is_gone(daemon):
     tasks = cached({"prep": "echo 1 >features.tmp"})
     tasks |= cached({"train": "cat *.tmp >model.txt || :"}, needs=["prep"], artifacts={"model": {"path": "model.txt"}})
     tasks["clean"] = {"needs": ["train"], "run": "rm -f features.tmp"}
-    succeed(daemon, tasks)
-    os.remove("model.txt")  # The daemon does not foresee a miss for a changed artifact.
-    assert "had deleted or changed its output features.tmp" in str(succeed(daemon, tasks).doubts)
+    assert [hits(succeed(daemon, tasks)) for _ in range(2)] == [set(), {"prep", "train"}]
+    os.remove("model.txt")
     assert not succeed(daemon, tasks).doubts and Path("model.txt").read_text() == "1\n"
+
+
+@pytest.mark.parametrize("accepted", [[], ["cached_overwritten"]])
+def test_a_task_does_not_run_without_an_intermediate_file_unless_it_accepts_that(daemon, accepted):
+    write({"rate": "1"})
+    tasks = cached({"prep": "echo 1 >features.tmp"})
+    tasks["tune"] = {"run": "echo rate=$(cat rate) >>$FFD_OUTPUT", "outputs": {"rate": "int"}}
+    train = "(cat *.tmp || :; echo ${{ tasks.tune.outputs.rate }}) >model.txt"
+    tasks |= cached({"train": train}, needs=["prep", "tune"], accept_doubts=accepted)
+    tasks["clean"] = {"needs": ["train"], "run": "rm -f features.tmp"}
+    assert [hits(succeed(daemon, tasks)) for _ in range(2)] == [set(), {"prep", "train"}]
+    write({"rate": "2"})  # The daemon cannot foresee the output of `tune`.
+    run = submit(daemon, tasks).wait(WAIT_S)
+    if accepted:
+        assert (run.state, Path("model.txt").read_text()) == ("succeeded", "2\n")
+        return
+    assert run.state == "failed" and "had deleted or changed its output features.tmp" in run["train"].why()
+    assert Path("model.txt").read_text() == "1\n1\n"
+    run.retry()
+    assert not run.wait(WAIT_S, check=True).doubts and Path("model.txt").read_text() == "1\n2\n"
 
 
 def test_an_uncached_reader_always_gets_its_intermediate_file(daemon):

@@ -101,10 +101,16 @@ def rerun_reason(before: Unkeyed | None, live: LiveWorkflow, task: Task, item: i
     return ""
 
 
+def restores_outputs(task: Task) -> bool:
+    """Return whether a cached task runs again to restore the files that it wrote."""
+    if task.cache is None or task.cache.rerun_on_change is False:
+        return False
+    return "cached_overwritten" not in task.accept_doubts
+
+
 def series_rerun_reason(results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask) -> str:
     """Return why a task must run because of a later result in its series, or "". `result` is cached under `key`."""
-    spec = task.vertex.spec
-    if spec.cache is None or spec.cache.rerun_on_change is False or "cached_overwritten" in spec.accept_doubts:
+    if not restores_outputs(task.vertex.spec):
         return ""
     problem = _series_problem(results, key, result, live, task)
     return f"{problem}; {_OVERWRITTEN_HINT}" if problem else ""

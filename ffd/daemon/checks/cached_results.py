@@ -6,25 +6,28 @@ A cached result stores the versions of the files that its task read, and *notes*
 packages that it imported. `CachedResults.changes` compares all three with the disk.
 
 An output is *used up* if a later task of its own run deleted or updated it (`intermediate_files`). That is *excused* if
-the tasks that need it are expected to be cache hits too. If one of them runs after all, `after_exit` adds a doubt.
+the tasks that need it are expected to be cache hits too. If one of them runs after all, `before_launch` fails it.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 
 from msgspec.structs import astuple, replace
 
-from ffd.core.cache.hit_checks import rerun_reason
+from ffd.core.cache.hit_checks import rerun_reason, restores_outputs
 from ffd.core.cache.misses import NOTED_ITEMS_COUNT, slot_of
 from ffd.core.cache.reads import PACKAGES_NOTE, WRITES_NOTE, upstream_names
-from ffd.core.effects import CheckArtifacts, ReadsCheck
-from ffd.core.reports import ChangedReads, ReplicaExited
+from ffd.core.effects import Artifact, CheckArtifacts, Launch, ReadsCheck
+from ffd.core.reports import ChangedReads, DoubtFound, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
+from ffd.core.workflow.files.input_artifacts import TASK_SCHEME
+from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.daemon.checks.imported_packages import changed_packages
 from ffd.daemon.checks.later_outputs import LaterOutputs
@@ -36,6 +39,7 @@ from ffd.host.file_changes.versions import decode_version
 
 Changes = dict[int, ChangedReads]  # by item
 UsedUp = dict[int, list[str]]  # by item, the outputs that their own run has used up (see `intermediate_files`)
+FindStale = Callable[[list[Artifact]], Awaitable[set[Artifact]]]  # returns those that are changed or missing
 
 
 class CachedResults:
@@ -61,7 +65,7 @@ class CachedResults:
     def forget(self, workflow: int) -> None:
         self._excused.pop(workflow, None)
 
-    async def changes(self, check: CheckArtifacts) -> Changes:
+    async def changes(self, check: CheckArtifacts, find_stale: FindStale) -> Changes:
         """Compare the recorded files of cached results with the present ones."""
         live = self._state.workflows.get(check.workflow)
         if check.reads is None or live is None:
@@ -70,36 +74,45 @@ class CachedResults:
             versions = {name: decode_version(name, text) for name, text in texts.items()}
             self._later_outputs.watch(check.workflow, check.task, versions)
         found, used_up = await self._compare(live, check.task, check.reads)
+        if excused := self._excused.get(check.workflow, {}).get(check.task):  # A miss writes them again.
+            excused.difference_update(*(each.overwritten for each in found.values()))
         if not used_up:
             return found
         has_miss = any(each.overwritten or set(each.changed) - set(each.gone) for each in found.values())
-        if has_miss or not await self._will_dependents_hit(live, check.task, check.reads, {check.task}):
+        if has_miss or not await self._will_dependents_hit(live, check.task, check.reads, {check.task}, find_stale):
             return _merged(found, {item: ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
         if check.workflow in self._state.workflows:
             self._excused.setdefault(check.workflow, {}).setdefault(check.task, set()).update(*used_up.values())
         return found
 
-    async def after_exit(self, report: ReplicaExited) -> ReplicaExited:
-        """Add a doubt if a task ran after all without the used-up outputs of a task that it needs.
+    async def before_launch(self, launch: Launch) -> ReplicaExited | DoubtFound | None:
+        """Return the failure of a task that would run after all without the used-up outputs of a task that it needs.
 
-        The next run then makes these outputs again.
+        A retry or the next run makes these outputs again. If either task accepts overwritten files, return a doubt.
         """
-        attempt = report.attempt
+        attempt = launch.attempt
         excused = self._excused.get(attempt.workflow)
-        if not excused or (current := self._state.current(attempt)) is None:
-            return report
+        if not excused or launch.report_only or (current := self._state.current(attempt)) is None:
+            return None
         live, task, _, _ = current
-        if not task.vertex.spec.is_fanout or task.row.skips_cache:
-            excused.pop(attempt.task, None)  # It ran, and so wrote them again.
-        for name in [need.task for need in task.vertex.spec.needs if need.task in excused]:
-            paths = sorted(excused[name])
+        spec = task.vertex.spec
+        if not spec.is_fanout or task.row.skips_cache:
+            excused.pop(attempt.task, None)  # It writes them again.
+        lacking = {need.task: sorted(excused[need.task]) for need in spec.needs if excused.get(need.task)}
+        for name, paths in lacking.items():
             await self._writes.stop_excusing(live, name, paths)
-            text = (
-                f"{name} reused a cached result, but an earlier run had deleted or changed its output {some(paths)}; "
-                f"if this task reads that, use `ffd retry {live.handle}/{name}`"
-            )
-            report = replace(report, doubts=(*report.doubts, new_doubt("cached_overwritten", text)))
-        return report
+        if not lacking:
+            return None
+        required = [name for name in lacking if restores_outputs(live.dag.tasks[name])]
+        name = (required or list(lacking))[0]
+        text = (
+            f"{name} reused a cached result, but an earlier run had deleted or changed its output {some(lacking[name])}"
+        )
+        if not required or "cached_overwritten" in spec.accept_doubts:
+            advice = f"if this task reads that, use `ffd retry {live.handle}/{name}`"
+            return DoubtFound(attempt, new_doubt("cached_overwritten", f"{text}; {advice}"))
+        advice = "`ffd retry` makes it again; if this task does not read it, set `accept_doubts: [cached_overwritten]`"
+        return ReplicaExited(attempt, 0, kind="input", message=f"{text}; {advice}", lost_input=TASK_SCHEME + name)
 
     async def _compare(self, live: LiveWorkflow, task: str, check: ReadsCheck) -> tuple[Changes, UsedUp]:
         items = {item: dict(texts) for item, texts in check.items.items()}
@@ -117,7 +130,9 @@ class CachedResults:
         of_packages = {item: by_note[note] for item, note in packages.items()}
         return _merged(of_reads, of_writes, of_packages), used_up
 
-    async def _will_dependents_hit(self, live: LiveWorkflow, task: str, like: ReadsCheck, seen: set[str]) -> bool:
+    async def _will_dependents_hit(
+        self, live: LiveWorkflow, task: str, like: ReadsCheck, seen: set[str], find_stale: FindStale
+    ) -> bool:
         """Predict whether the tasks that need `task` will reuse their latest results. `seen` were examined before."""
         dependents = [name for name, _ in live.dag.vertices[task].children]
         upstream = [other for name in dependents for other in sorted(upstream_names(live.dag, name))]
@@ -134,6 +149,10 @@ class CachedResults:
             keys = {item: results.latest_key(slot_of(live, other, item)) for item in range(NOTED_ITEMS_COUNT)}
             if not keys[0]:
                 return False
+            outputs = [entry[0].outputs for entry in map(results.find, keys.values()) if entry]
+            artifacts = [file_artifacts(other.vertex.spec, each, with_stored=True) for each in outputs]
+            if await find_stale([artifact for group in artifacts for artifact in group]):
+                return False
             stored = {item: inputs for item, key in keys.items() if (inputs := results.unkeyed_inputs(key))}
             reads = {item: inputs.reads for item, inputs in stored.items()}
             found, used_up = await self._compare(live, name, replace(like, items=reads, other_dirs={}))
@@ -141,7 +160,7 @@ class CachedResults:
                 without_arguments = replace(inputs, key_orders={})  # They cannot be evaluated yet.
                 if rerun_reason(without_arguments, live, other.vertex.spec, item, found.get(item, ChangedReads())):
                     return False
-            if used_up and not await self._will_dependents_hit(live, name, like, seen):
+            if used_up and not await self._will_dependents_hit(live, name, like, seen, find_stale):
                 return False
         return True
 

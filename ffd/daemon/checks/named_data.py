@@ -29,6 +29,7 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import is_source, join_path, parse_command
 from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd.core.cache.cache_key import render_task_or_role
+from ffd.core.cache.hit_checks import restores_outputs
 from ffd.core.cache.reads import (
     PACKAGES_NOTE,
     UNCHECKED_WARNING,
@@ -177,13 +178,11 @@ class NamedData:
             writes[attempt] = _unrecorded_writes()
         completed = []
         for report in reports:
-            if type(report) is ReplicaExited:
-                if report.attempt in found:
-                    written_files = writes.get(report.attempt) or Written(Note(), [], [])
-                    report = self._with_versions(report, found[report.attempt], written_files)
-                    report = await self._with_own_listings(report, written_files.note)
-                    report = await self._with_packages(report)
-                report = await self.cached_results.after_exit(report)
+            if type(report) is ReplicaExited and report.attempt in found:
+                written_files = writes.get(report.attempt) or Written(Note(), [], [])
+                report = self._with_versions(report, found[report.attempt], written_files)
+                report = await self._with_own_listings(report, written_files.note)
+                report = await self._with_packages(report)
             completed.append(report)
         return completed
 
@@ -385,9 +384,7 @@ def _command(
 
 def _follows_outputs(task: Task) -> bool:
     """Return whether a change of an undeclared output makes a task run again."""
-    if task.cache is None or task.cache.rerun_on_change is False or "cached_overwritten" in task.accept_doubts:
-        return False
-    return not any(map(task.is_artifact, task.outputs))
+    return restores_outputs(task) and not any(map(task.is_artifact, task.outputs))
 
 
 def _strings(value: object) -> Iterator[str]:

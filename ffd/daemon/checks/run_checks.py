@@ -17,6 +17,7 @@ from ffd.core.reports import AnyReport, ChangedReads, DoubtFound, ReplicaExited,
 from ffd.core.workflow.files.written_paths import planned_row
 from ffd.daemon.checks.artifact_directories import ArtifactDirectories
 from ffd.daemon.checks.awaited_files import check_awaited_files
+from ffd.daemon.checks.cached_results import FindStale
 from ffd.daemon.checks.checkpoint_aliases import CheckpointAliases
 from ffd.daemon.checks.checkpoint_links import CheckpointLinks
 from ffd.daemon.checks.edited_files import EditedFilesCheck
@@ -84,15 +85,18 @@ class RunChecks:
         term = self._term
         attempt = launch.attempt
         awaited = await check_awaited_files(self._reader, term.state, term.reads, self._deps.store, launch)
-        if isinstance(awaited, ReplicaExited):
-            await term.inbox.report([replace(awaited, rank=rank) for rank in range(len(launch.places))])
-            return replace(launch, report_only=True)  # The runtime then starts nothing.
+        used_up = await self.named_data.cached_results.before_launch(launch)
+        for failure in (awaited, used_up):
+            if isinstance(failure, ReplicaExited):
+                await term.inbox.report([replace(failure, rank=rank) for rank in range(len(launch.places))])
+                return replace(launch, report_only=True)  # The runtime then starts nothing.
         launch, edit_doubts, unread = await self.records.check(launch)
         found = [
             *(DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), *edit_doubts) if doubt),
             term.submitter_envs.warning_about(launch),
             self.records.warning_about(launch),
             awaited,
+            used_up,
         ]
         if unread:
             found.append(WarningFound(attempt, "unchecked files", unread_text(sorted(set(unread)))))
@@ -116,9 +120,9 @@ class RunChecks:
                 found += await self._models.find_doubts(report)
         return found + await self.named_data.record(reports)
 
-    async def before_hit(self, check: CheckArtifacts) -> dict[int, ChangedReads]:
+    async def before_hit(self, check: CheckArtifacts, find_stale: FindStale) -> dict[int, ChangedReads]:
         """Compare the recorded files of cached results, and return the findings by item."""
-        return await self.named_data.cached_results.changes(check) if self.records.is_enabled else {}
+        return await self.named_data.cached_results.changes(check, find_stale) if self.records.is_enabled else {}
 
     def forget(self, workflow: int) -> None:
         self._term.submitter_envs.forget(workflow)

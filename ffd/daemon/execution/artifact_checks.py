@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
@@ -68,19 +69,24 @@ class ArtifactChecker:
 
     async def _check(self, check: CheckArtifacts, workers: asyncio.Semaphore) -> None:
         artifacts = [artifact for _, group in check.items for artifact in group]
+        find_stale = partial(self._find_stale, check.workflow)
+        async with workers:
+            stale = await find_stale(artifacts)
+            reads = await self._checks.before_hit(check, find_stale) if self._checks else {}
+        verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
+        await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
+
+    async def _find_stale(self, workflow: int, artifacts: list[Artifact]) -> set[Artifact]:
         files = [each for each in artifacts if not each.path.startswith(STORED_SCHEME)]
         stored = [each for each in artifacts if each.path.startswith(STORED_SCHEME)]
         stale: set[Artifact] = set()
-        async with workers:
-            if files:
-                async with self._file_checks:
-                    stale.update(await optional.stale_artifacts(self._runtime, check.workflow, files))
-            if stored:
-                async with self._store_checks:
-                    stale.update([each for each in stored if await self._is_gone(each)])
-            reads = await self._checks.before_hit(check) if self._checks else {}
-        verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
-        await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
+        if files:
+            async with self._file_checks:
+                stale.update(await optional.stale_artifacts(self._runtime, workflow, files))
+        if stored:
+            async with self._store_checks:
+                stale.update([each for each in stored if await self._is_gone(each)])
+        return stale
 
     async def _is_gone(self, artifact: Artifact) -> bool:
         # The lock file of a Python environment also counts as gone if the runtime no longer has that environment.

@@ -26,6 +26,7 @@ from ffd.core.workflow.files.registered_artifacts import file_artifacts, may_sha
 from ffd.core.workflow.files.s3_inputs import copied_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
+TASK_SCHEME: Final = "task:"  # starts a `Cause.lost_input` that stands for the undeclared files of a task
 MAX_SDK_NAMES: Final = 500  # the names are passed in one environment variable, whose size is limited
 
 
@@ -125,6 +126,7 @@ def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     if stored := [each for each in inputs if STORED_SCHEME in each]:
         lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(stored)
     names = [artifact.task for artifact in lost]
+    names += [producer for producer in producers if TASK_SCHEME + producer in paths]
     if any(names_bucket(each) for each in inputs):
         names += [producer for producer, uri, _ in copied_artifacts(live, producers) if uri in inputs]
     return list(dict.fromkeys(names))
