@@ -134,6 +134,7 @@ class Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     others: tuple[str, ...] = ()  # some other files that its Python programs may read
     deleted: tuple[str, ...] = ()  # modules that are gone
     checked: tuple[str, ...] = ()  # the command's files that need no other check for edits
+    drops_hook: bool = False  # its shell code starts Python without the hook, as `python -I` does
 
 
 class Recording(msgspec.Struct, frozen=True, gc=False):

@@ -152,6 +152,8 @@ def test_a_task_fails_if_the_text_cannot_be_supplied_and_a_retry_takes_the_edit(
     commands = {"sh jobs/outer.sh": "run.sh", "cat conf/a.yaml": "a.yaml", "python3 -I ./tool": "tool"}
     commands["python3 driver.py"] = "run.sh"
     commands["python3 bare.py"] = "train.py"
+    commands["for seed in 1; do python3 -E train.py; done"] = "train.py"
+    commands["python3 -c 1; env -u PYTHONPATH python3 train.py"] = "train.py"
     if shutil.which("make"):
         commands["make"] = "Makefile"
     write(PROJECT | {"tool": "#!/usr/bin/env python3\nprint('@')"}, "old")
@@ -162,9 +164,32 @@ def test_a_task_fails_if_the_text_cannot_be_supplied_and_a_retry_takes_the_edit(
     for command, run in runs.items():
         assert page_of(daemon, run)["state"] == "failed", command
         kind, message = causes(daemon, run)["t"]
-        assert kind == "input" and f"{commands[command]} changed after submission" in message
+        assert kind == "input" and commands[command] in message.partition(" changed after submission")[0]
         ffd(daemon, "retry", run.handle)
         assert "new" in printed(daemon, run)
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("is_lost_in_queue", [True, False])
+def test_a_task_fails_if_the_submitted_text_is_unreadable_and_its_code_was_edited(daemon, is_lost_in_queue):
+    write({"a.py": "print('@')", "b.py": "print('same')"}, "old")
+    queue = Queue(daemon)
+    gate = "echo >>began; until [ -e lost ]; do sleep 0.02; done"
+    edited, same = (queue.submit({"run": f"{gate}; python3 {name}"}) for name in ("a.py", "b.py"))
+    write({"a.py": "print('@')"}, "new")
+    if not is_lost_in_queue:
+        queue.release()
+        eventually(lambda: Path("began").exists() and Path("began").read_text() == "\n\n")
+    (packs,) = daemon.state.rglob("packs")
+    packs.rename(packs.with_name("unreachable"))
+    try:
+        Path("lost").touch()
+        queue.release()
+        assert page_of(daemon, edited)["state"] == "failed" and printed(daemon, same) == ["same"]
+    finally:
+        packs.with_name("unreachable").rename(packs)
+    kind, message = causes(daemon, edited)["t"]
+    assert kind == "input" and "a.py changed after submission" in message
 
 
 def test_a_script_that_skips_the_edited_program_does_not_fail(daemon):

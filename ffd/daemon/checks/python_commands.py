@@ -11,13 +11,15 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 
 from ffd._portable.shell_commands import SCRIPT_CHARS, ShellScript, is_shell
 from ffd.core.effects import Launch
 
 _PYTHON = re.compile(r"python[\d.]*|torchrun|accelerate|deepspeed|.*\.py")
+_INTERPRETER = re.compile(r"python[\d.]*")
 _BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|srun|uv|run", re.DOTALL)
+_ISOLATING_OPTION = re.compile(r"-[bBdOqsuv]*[IES]\w*")
 _WRITE_NO_FILE = frozenset({"", "cd", "echo", "export", "mkdir", "set", "sleep", "for", "do", "done"})
 
 
@@ -29,6 +31,27 @@ def runs_only_python(launch: Launch, scripts: Mapping[str, str]) -> bool:
         if not (_is_plain_script(program.script, scripts) and _is_plain_command(program.argv, scripts)):
             return False
     return True
+
+
+def drops_hook(launch: Launch, scripts: Mapping[str, str]) -> bool:
+    """Return whether a task starts Python so that it ignores or lacks PYTHONPATH, as `python -I` and `env -i` do."""
+    programs = launch.roles or (launch,)
+    texts = [*scripts.values(), *(program.script for program in programs)]
+    commands = [[word.text for word in command.words] for text in texts for command in ShellScript(text).commands]
+    return any(map(_drops_hook, (*commands, *(program.argv for program in programs))))
+
+
+def _drops_hook(words: Sequence[str]) -> bool:
+    if words and words[0] == "unset":
+        return "PYTHONPATH" in words
+    names = list(map(os.path.basename, words))
+    index = next((index for index, name in enumerate(names) if _PYTHON.fullmatch(name)), None)
+    if index is None:
+        return False
+    if names[0] == "env" and (words[1] == "-i" or "PYTHONPATH" in words[:index]):
+        return True
+    options = takewhile(lambda word: word.startswith("-"), words[index + 1 :])
+    return _INTERPRETER.fullmatch(names[index]) is not None and any(map(_ISOLATING_OPTION.fullmatch, options))
 
 
 def _is_plain_script(text: str, scripts: Mapping[str, str]) -> bool:

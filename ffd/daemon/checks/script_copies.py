@@ -36,7 +36,7 @@ from ffd._portable.shell_commands import is_script_option, is_shell
 from ffd.core.effects import Launch, RoleLaunch, SubmittedFile
 from ffd.core.spec_rules.command_text import VARIABLE as VALUE_PREFIX
 from ffd.daemon.checks.named_files import launch_words
-from ffd.daemon.checks.python_commands import runs_only_python
+from ffd.daemon.checks.python_commands import drops_hook, runs_only_python
 from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
@@ -110,6 +110,7 @@ class EditedLaunch:
         self._describe(
             needs_hook=bool(hooked),
             runs_only_python=are_known and runs_only_python(launch, scripts),
+            drops_hook=bool(named_hooked) and drops_hook(launch, scripts),
             has_branches=bool(launch.roles) or any(_BRANCH.search(COMMENT.sub("", text)) for text in shell_code),
             named=tuple([key for key in named_hooked if key not in imported]),
             imported=tuple(imported),

@@ -257,6 +257,7 @@ class SubmittedFiles:
         launch, unread = await self._sources.prepare(launch, named, self._are_plainly_unchanged(named), read)
         if record is None or launch.report_only:
             return launch, [], unread
+        lacks_text = launch.submitted is not None and self._sources.is_unreadable(unread)
         checked = launch.submitted.checked if launch.submitted else ()
         files = tuple(file for file in named if not self._in_use.by_others(workflow, file.path, record.at_ms))
         unchecked = tuple(file for file in files if file.path not in checked)
@@ -268,6 +269,8 @@ class SubmittedFiles:
             found, stalled = await read(lambda: find_edits(unchecked, now_ms))
             edits = found or {}
             unread += stalled
+        if lacks_text and launch.submitted and (sources := tuple(file.path for file in edits if not is_data(file))):
+            return replace(launch, submitted=replace(launch.submitted, unsupplied=sources)), [], unread
         mixed_doubt = await self._sources.mixed_versions_doubt(launch.attempt, named)
         queue_doubt = None
         if edits or record.history.original or record.history.queues:

@@ -201,6 +201,10 @@ class SubmittedSources:
             run.stored, stored_at_ns, CODE_SUFFIXES, _outputs(run, live), _upstream_periods(run, live, task)
         )
 
+    def is_unreadable(self, unread: Sequence[str]) -> bool:
+        """Return whether the stored text itself is among the paths that `prepare` could not read."""
+        return bool(unread) and self._store.path in unread
+
     def for_result(self, row: Workflow, at_ms: int) -> TaskView | None:
         """Return the files with which a run's tasks started at a time, or None if they are unknown. This blocks."""
         entry = self._entry_of(row)

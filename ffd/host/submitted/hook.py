@@ -50,6 +50,7 @@ OPT_OUT_VARIABLE = "FFD_CURRENT_FILES"  # A command sets it to 1 for a program t
 SELF_UPDATE_HINT = f"; a task that updates its own code needs `env {OPT_OUT_VARIABLE}=1 python`"
 OPTED_OUT = "opted-out"  # A Python process has that variable.
 STARTED = "started"  # A Python process has the hook.
+BYPASSED = "bypassed"  # A Python process lacks the hook, or cannot read the submitted text.
 CHILD_BEGAN, CHILD_ENDED = "began", "ended"  # A process has children that may not be Python: its ID and the time.
 REFUSED = "refused"  # Python was about to run an edited script of another language, or without the hook.
 CHILD_PERIODS_COUNT = 200  # of one process; the last one never ends
@@ -121,18 +122,22 @@ class _Hook:
         ) as error:  # The program's own access reports it.
             if isinstance(error, OSError) and error.errno is None:  # It comes from a signal handler.
                 raise
+            if isinstance(error, OSError) and str(error.filename).startswith(f"{self._stored.store}/"):
+                self._note_once(BYPASSED, "")
             return None
         if text is not None and key.endswith(".py"):
             sys.dont_write_bytecode = True  # pytest would store the older code under the edited file's time.
-        if verdict != texts.SAME and (verdict, key) not in self._noted:
-            self._noted.add((verdict, key))
-            self._announce(verdict, key)
+        if verdict != texts.SAME:
+            self._note_once(verdict, key)
         return text
 
     def gets_older_text(self, key: str) -> bool:
         return self._view.verdict(key, self._own_periods) == texts.OLDER
 
-    def _announce(self, verdict: str, key: str) -> None:
+    def _note_once(self, verdict: str, key: str) -> None:
+        if (verdict, key) in self._noted:
+            return
+        self._noted.add((verdict, key))
         try:
             if (verdict, key) in self._entries():
                 return

@@ -8,6 +8,7 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 |-------------------------------------------------------------------|-----------------------------------------------|
 | An edited script that the hook cannot supply (`REFUSED`)          | Fails with the cause `input`                  |
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
+| An edited file of the command, and a Python that lacked the hook  | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
 | Settings that a person or an unobserved program changed           | Gets a doubt                                  |
 | The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
@@ -65,6 +66,8 @@ def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> 
         entries += [(OTHER, path) for path in submitted.others]
     if submitted.has_branches and (entries or launch.is_sbatch):
         entries.append((BRANCHES, ""))
+    if submitted.drops_hook and entries:
+        entries.append((hook.BYPASSED, ""))
     if submitted.copied and not launch.is_sbatch:  # The daemon writes the log of a job.
         with open(f"{prefix}.log", "ab", opener=_open_private) as log:
             log.writelines(os.fsencode(f"ffd: {hook.older_text_notice(path)}\n") for path in submitted.copied)
@@ -136,12 +139,15 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
     has_hook = hook.STARTED in paths
     has_succeeded = exited.exit_code == 0 and not exited.signal
     unsupplied = paths.get(hook.REFUSED, [])
+    opened = {path for kind in (texts.OLDER, texts.OUTPUT, texts.UNSETTLED) for path in paths.get(kind, ())}
+    used = paths.get(NAMED, []) + paths.get(IMPORTED, [])
     if has_succeeded and not has_hook and BRANCHES not in paths:
-        unsupplied = unsupplied + paths.get(NAMED, []) + paths.get(IMPORTED, [])
+        unsupplied = unsupplied + used
+    elif has_succeeded and hook.BYPASSED in paths:
+        unsupplied = unsupplied + [path for path in used if path not in opened]
     if unsupplied and not exited.kind:
         return replace(exited, kind="input", message=unsupplied_text(unsupplied), lost_input="")
 
-    opened = {path for kind in (texts.OLDER, texts.OUTPUT, texts.UNSETTLED) for path in paths.get(kind, ())}
     expected = [path for kind in ((NAMED,) if has_hook else (NAMED, IMPORTED, OTHER)) for path in paths.get(kind, ())]
     doubts = exited.doubts
     if doubt := doubt_about_edits(paths.get(texts.UNSETTLED, ())):
