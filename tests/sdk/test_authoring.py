@@ -196,11 +196,10 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
         ("maybe.step(n)", "receives int"),
         ("maybe.map(text=[f'a{lr}'])", "only str, int and bool"),
         ("unstorable.step()", "cannot store"),
-        ("import os; os.path.splitext(f'{n}')", "string operation rfind"),
+        ("import os; os.path.splitext(f'{n}')", "in os.path.splitext"),
         ("f'{split.step(1)}'.split('.')", "string operation split"),
     ],
 )
-@pytest.mark.filterwarnings("ignore:os.path.splitext")
 def test_what_cannot_be_a_workflow_is_refused_with_a_hint(build, body, message):
     with pytest.raises(AuthoringError, match=message):
         build(body)
@@ -229,12 +228,9 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
         ("f'eval-{n}'.title()", "title"),
         ("f'eval-{n}'.replace('/', '_')", ""),
         ("('a' + str(n)).removesuffix('.pt')", "removesuffix"),
-        ("os.path.basename(f'data/{n}.pt')", "os.path.basename"),
-        ("'a' if os.path.exists(f'{n}/last.pt') else 'b'", "os.path.exists"),
-        ("hashlib.md5(f'{n}-{lr}'.encode()).hexdigest()", "encode"),
-        ("hashlib.md5(f'{n}'.encode()).hexdigest()", "encode"),
-        ("str(pathlib.Path(f'runs/{n}').exists())", "Path.exists"),
-        ("pathlib.Path(f'runs/a{n}').name", "Path.name"),
+        ("os.path.basename(f'data/{n}.pt')", ""),
+        ("os.path.basename(f'data/{lr}.pt')", "os.path.basename"),
+        ("pathlib.Path(f'runs/a{lr}').name", "Path.name"),
         ("pathlib.Path(f'runs/{n}/a.pt').stem", ""),
         ("re.sub('[^a-z]', '_', f'a{n}')[:1]", "re.sub"),
         ("str(pathlib.Path(f'runs/{n}') / 'a')", ""),
@@ -244,7 +240,7 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
     ],
 )
 def test_an_operation_on_a_longer_f_string_warns_if_the_value_matters(build, recwarn, expression, operation):
-    build(f"import hashlib, json, os, pathlib, re, shlex, textwrap\nmaybe.step({expression})")
+    build(f"import json, os, pathlib, re, shlex, textwrap\nmaybe.step({expression})")
     warned = {(str(each.message).partition("()")[0], each.lineno) for each in recwarn.list}
     assert warned == ({(operation, FIRST_LINE + 1)} if operation else set()) and sys.getprofile() is None
 

@@ -16,7 +16,8 @@ from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.testing.builders import nodes, submit
 from ffd.testing.cluster import Cluster
 
-HELPER = "import re\ndef compute(name, n):\n    path = f'runs/{{name}}-{{n}}.pt'\n    return {}\n"
+HELPER = "import hashlib, os, pathlib, re, urllib.parse\n"
+HELPER += "def compute(name, n):\n    path = f'runs/{{name}}-{{n}}.pt'\n    return {}\n"
 FLOW = """import ffd, helper
 @ffd.workflow
 def w(name: str = "a", n: int = 1):
@@ -38,6 +39,8 @@ RIGHT = [
     "re.compile('x').sub(path, 'x')", "len(path) + len(f'{n}')", "f'{1.5:.3}'", "list(map(len, ['a']))",
     "f'--lr {n / 2}'.split()", "f'A/{n / 2}'.lower().replace('/', '_')", "f' {path} '.strip()",
     "1 if path else 0", "not path", "path or 'x'", "1 if f'{n}' else 0", "0 or [] or 2", "[x for x in (0, 1) if x]",
+    "os.path.splitext(path)[0]", "pathlib.Path(path).suffix", "'a'.encode().hex()",
+    "os.environ.get('PATH', path)[:0] + f'model.params.n={n} --params-name {name}'",
 ]  # fmt: skip
 # Each is right for the text, and for some of the values.
 CHECKED = [
@@ -62,6 +65,12 @@ WARNED = [
     "[1 for x in [f'{name}'] if x]",
 ]  # fmt: skip
 REFUSED = ["path[:9]", "path[7:]", "path[::-1]", "'x' + path[:-5]", "('%s!' % name)[:5]", "(lambda: path[:7])()"]
+MANGLED = [
+    r"re.sub(r'\W+', '-', path)", "re.compile('[^a-z]').sub('', path)", "urllib.parse.quote(path)", "re.escape(path)",
+    "''.join(c if c.isalnum() else '_' for c in path)", "path.translate({36: None, 123: None})",
+    "urllib.parse.quote_plus(f'a{n}').upper()", "hashlib.md5(path.encode()).hexdigest()[:8]", "f'{n}'.encode().hex()",
+    "os.path.exists(path)", "pathlib.Path(path).is_file()", "pathlib.Path(f'runs/{name}').suffix",
+]  # fmt: skip
 
 
 @pytest.fixture
@@ -118,7 +127,8 @@ EDITED = [
     "path.replace('/', '_')", "path.replace('.', '_')", "path.replace('s/a', '')", "path.replace('-', '_', 1)",
     "path.lower()", "path.upper()", "f'{name}'.lower()", "f'{name}'.replace('/', '-')", "f' {name} '.strip()",
     "f'{name}/x'.lstrip('/')", "f'x/{name}'.rstrip('/')", "f'{name}{n}'.strip('-')", "f'a {name} b{n}'.split()",
-    "path.rsplit('/', 1)", "f'{name},x'.split(',')",
+    "path.rsplit('/', 1)", "f'{name},x'.split(',')", "os.path.basename(path)", "os.path.dirname(path)",
+    "pathlib.Path(path).name", "pathlib.Path(path).stem", "str(pathlib.Path(path).parent)",
 ]  # fmt: skip
 
 
@@ -151,6 +161,14 @@ def test_a_result_that_cannot_be_checked_gets_a_warning_at_its_line(load, expres
 def test_a_task_cannot_receive_a_part_of_a_placeholder(load, expression: str) -> None:
     with pytest.raises(AuthoringError, match="no value until the workflow runs"):
         load(expression).w.source_text()
+
+
+@pytest.mark.filterwarnings("ignore:.* sees the text")
+@pytest.mark.parametrize("expression", MANGLED)
+def test_a_result_that_is_wrong_for_every_value_is_refused(load, expression: str) -> None:
+    with pytest.raises(AuthoringError, match="no value until the workflow runs"):
+        load(expression).w.source_text()
+    assert sys.getprofile() is None
 
 
 @ffd.workflow
@@ -217,7 +235,6 @@ def test_the_output_of_a_failed_task_is_not_checked() -> None:
     assert compile_source(flow.source_text()[0].encode()).faults == ()
 
 
-@pytest.mark.filterwarnings("ignore:os.path.basename")
 def test_the_base_name_of_a_value_without_a_slash_is_that_value(load) -> None:
     source = load("__import__('os').path.basename(f'{name}')").w.source_text()[0]
     launched = [

@@ -78,6 +78,8 @@ class Assumptions:
 
 
 assumptions: ContextVar[Assumptions] = ContextVar("ffd_assumptions")
+# By a placeholder's expression, the latest operation that may have rewritten its text, with its file and line.
+text_readers: ContextVar[dict[str, tuple[str, str, int]]] = ContextVar("ffd_text_readers")
 
 
 def assume(condition: str, outcome: bool) -> bool:
@@ -91,6 +93,12 @@ def warn_of_text(operation: str, source: str) -> None:
     """Warn of an operation whose result cannot be checked. `source` is the placeholder's expression."""
     message = f"{operation} sees the text of the placeholder `{source}` and not its value; {HINT}"
     warnings.warn(message, stacklevel=user_frame()[1])
+
+
+def note_reader(operation: str, source: str, frame: FrameType | None = None) -> None:
+    """Record that an operation in `frame`, by default the user's, may have mangled the placeholder `source`."""
+    frame = frame or user_frame()[0]
+    text_readers.get({})[source] = (operation, frame.f_code.co_filename, frame.f_lineno)
 
 
 def _absences(header: Mapping[str, Any], tasks: Mapping[str, dict[str, Any]]) -> dict[str, str]:

@@ -148,9 +148,16 @@ def _reading_text(function: Any, /, *arguments: Any, **options: Any) -> Any:
     """
     index = function.__name__ in ("sub", "subn")
     if text := PartialText.of(arguments[index] if len(arguments) > index else options.get("string")):
-        text.warn(f"{function.__name__}()")
+        text.warn_of_rewriting(f"{function.__name__}()")
         arguments = tuple(str.__str__(each) if PartialText.of(each) else each for each in arguments)
     return function(*arguments, **options)
+
+
+def _encoding(method: Any, /, *arguments: Any, **options: Any) -> Any:
+    """Call a string's `encode`. A task cannot get bytes, so their usual purpose is a hash, which would be constant."""
+    if text := PartialText.of(method.__self__):
+        text.values[0]._unknown("in encode(), as for a hash", HINT)
+    return method(*arguments, **options)
 
 
 def _search(method: Any, value: Any, /, *bounds: Any) -> Any:
@@ -176,7 +183,7 @@ def _editing(method: Any, /, *arguments: Any, **options: Any) -> Any:
     if result is not None:
         return result
     if type(method.__self__) is str:  # `Formatted` has its own warnings and errors.
-        text.warn(f"{method.__name__}()")
+        text.warn_of_rewriting(f"{method.__name__}()")
     return method(*arguments, **options)
 
 
@@ -193,6 +200,7 @@ _METHOD_CHECKS: Iterable[tuple[Any, tuple[str, ...], Callable[..., Any]]] = (
     (list, ("sort",), _ordering),
     (str, ("endswith", "startswith"), _affix_test),
     (str, EDITING_METHODS, _editing),
+    (str, ("encode",), _encoding),
 )
 CHECKED_NAMES = frozenset({
     *(function.__name__ for function in _FUNCTION_CHECKS), *(name for _, names, _ in _METHOD_CHECKS for name in names),
@@ -256,7 +264,7 @@ class Operand:
         """Return the value for an operation that would read the characters of a string."""
         if (text := PartialText.of(self.value)) is None:
             return self.value
-        text.warn(operation)
+        text.warn_of_rewriting(operation)
         return text.text
 
     def tested(self) -> Any:

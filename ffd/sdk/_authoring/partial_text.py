@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any
 
-from ffd.sdk._authoring.assumptions import HINT, assume, warn_of_text
+from ffd.sdk._authoring.assumptions import HINT, assume, note_reader, warn_of_text
 from ffd.sdk._authoring.placeholders import AuthoringError, Formatted, Value, cel, formatted
 
 SYMBOLS: Mapping[Any, str] = {
@@ -58,10 +58,16 @@ class PartialText:
     @classmethod
     def within(cls, value: Any) -> PartialText | None:
         """Return the first string with a placeholder that is `value` or is inside it."""
-        return next(filter(None, map(cls.of, _strings_in(value))), None)
+        return next(filter(None, map(cls.of, strings_in(value))), None)
 
     def warn(self, operation: str) -> None:
         warn_of_text(operation, self.values[0].source)
+
+    def warn_of_rewriting(self, operation: str) -> None:
+        """Warn of an operation that can build another string from the placeholders' characters."""
+        self.warn(operation)
+        for value in self.values:
+            note_reader(operation, value.source)
 
     def decide(self, operation: str, form: str, operands: Sequence[Any], outcome: bool) -> Decision | bool:
         """Return a `Decision` whose expression is the template `form`, such as `({} == {})`, filled with `operands`.
@@ -226,12 +232,12 @@ def _spares(method: str, arguments: Sequence[Any], alphabet: str) -> bool:
     return arguments[0] != "" and set(arguments[0]).isdisjoint(alphabet)
 
 
-def _strings_in(value: Any, depth: int = _NESTING_DEPTH) -> Iterator[str]:
+def strings_in(value: Any, depth: int = _NESTING_DEPTH) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif depth and isinstance(value, (list, tuple, set, frozenset, dict)):
         for each in (*value, *value.values()) if isinstance(value, dict) else value:
-            yield from _strings_in(each, depth - 1)
+            yield from strings_in(each, depth - 1)
 
 
 def refuse_cut_placeholders(tasks: Any) -> None:
@@ -243,7 +249,7 @@ def refuse_cut_placeholders(tasks: Any) -> None:
     for cut, source in cuts.get({}).items():
         rest = constant(cut)
         is_distinct = len(rest) > 2 and ("${" in rest or "}}" in rest)  # A script may have `${` or `$` of its own.
-        if is_distinct and any(rest in constant(text) for text in _strings_in(tasks)):
+        if is_distinct and any(rest in constant(text) for text in strings_in(tasks)):
             message = f"the slice {cut!r} depends on `{source}`, which has no value until the workflow runs"
             raise AuthoringError(message, hint=HINT)
 

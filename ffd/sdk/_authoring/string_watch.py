@@ -5,6 +5,8 @@
 A *placeholder* is a `${{ }}` expression that has no value until the run.
 Python makes a plain `str` of an f-string, so its methods cannot be overridden. A profile function sees their calls.
 Some of these calls are right, such as a `replace` that concerns only the constant part, so they are not refused.
+A lookup on the disk is refused, and the workflow checks a path's last part at run time. For `mangled_text`, this module
+also notes each library function that gets a placeholder and returns a string without it.
 Operators such as `==` are not calls; `operator_hooks` covers them.
 """
 
@@ -16,10 +18,13 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import lru_cache
 from pathlib import PurePath
 from types import FrameType
 from typing import Any
 
+from ffd.sdk._authoring.assumptions import HINT, assume, note_reader
+from ffd.sdk._authoring.partial_text import PartialText
 from ffd.sdk._authoring.placeholders import Value
 
 METHODS = frozenset({
@@ -40,6 +45,10 @@ PATH_FUNCTIONS = frozenset({
 PATH_MODULES = {"fnmatch": "fnmatch", "genericpath": "os.path", "pathlib": "Path", "posixpath": "os.path", "re": "re"}
 # These are right if the last part of the path is constant.
 OF_LAST_PART = ("name", "parent", "stem", "suffix", "suffixes", "with_name", "with_stem", "with_suffix")
+# These are right if no value in the last part has a slash.
+AT_LAST_SLASH = ("os.path.basename", "os.path.dirname", "os.path.split", "Path.name", "Path.parent", "Path.with_name")
+AT_LAST_DOT = ("os.path.splitext", "Path.stem", "Path.suffix", "Path.with_stem", "Path.with_suffix")
+ON_DISK = ("exists", "getsize", "glob", "is_dir", "is_file", "isdir", "isfile", "rglob")
 # The files of the standard library and of installed packages. Only the calls in the user's own code are reported.
 _LIBRARY = re.compile(rf"<frozen |{re.escape(os.path.dirname(os.__file__))}/|.*/(site|dist)-packages/")
 
@@ -51,7 +60,16 @@ def watching_strings(formatted: Mapping[str, Value], on_import: Callable[[str], 
     Also call `on_import` with the path of each module that is imported, because Python has only one profile function.
     """
 
+    received: dict[FrameType, list[str]] = {}  # the placeholders in the arguments of each running library call
+
     def watch(frame: FrameType, event: str, function: Any) -> None:
+        if event == "call" and formatted and _is_library_call(frame):
+            texts = [str.__str__(each) for each in frame.f_locals.values() if issubclass(type(each), str)]
+            received[frame] = [each for text in texts if "${{" in text for each in formatted if each in text]
+        elif event == "return" and (templates := received.pop(frame, None)) and type(function) is str:
+            for template in templates:
+                if template not in function:  # For this event, `function` is the result.
+                    note_reader(f"{frame.f_code.co_name}()", formatted[template].source, frame.f_back)
         if event == "c_call" and getattr(function, "__name__", "") in METHODS:
             check(frame, function.__name__, getattr(function, "__self__", None))
         elif event == "call" and frame.f_code.co_name in PATH_FUNCTIONS and _module(frame) in PATH_MODULES:
@@ -68,13 +86,13 @@ def watching_strings(formatted: Mapping[str, Value], on_import: Callable[[str], 
         text = str.__str__(os.fspath(subject)) if isinstance(subject, (str, PurePath)) else ""
         if "${{" not in text:
             return
-        value = next((value for template, value in formatted.items() if _matters(operation, text, template)), None)
-        if value is not None:
-            message = (
-                f"{operation}() sees the text of the placeholder `{value.source}` and not its value; "
-                "pass the string to a task, and work with it there"
-            )
-            warnings.warn_explicit(message, UserWarning, caller.f_code.co_filename, caller.f_lineno)
+        values = [value for template, value in formatted.items() if _matters(operation, text, template)]
+        if not values or _check_path(operation, text):
+            return
+        for value in values if operation == "translate" else ():  # The other methods keep `${{`, or are checked.
+            note_reader(f"{operation}()", value.source, caller)
+        message = f"{operation}() sees the text of the placeholder `{values[0].source}` and not its value; {HINT}"
+        warnings.warn_explicit(message, UserWarning, caller.f_code.co_filename, caller.f_lineno)
 
     if sys.getprofile() is not None:  # The program is being profiled.
         yield
@@ -91,6 +109,41 @@ def is_project_file(path: str, root: str) -> bool:
     if _LIBRARY.match(path) or path.startswith(("<", f"{PurePath(__file__).parents[2]}/")):
         return False
     return os.path.realpath(path).startswith(os.path.join(root, ""))
+
+
+def _check_path(operation: str, text: str) -> bool:
+    """Refuse a path function that is wrong for every value. Return whether the workflow can check its result."""
+    partial = PartialText.of(text)
+    if partial is None:
+        return False
+    if operation.partition(".")[0] in ("os", "Path") and operation.rpartition(".")[2] in ON_DISK:
+        partial.values[0]._unknown(f"in {operation}()", HINT)
+    first = max((index for index, piece in enumerate(partial.pieces) if "/" in piece), default=0)
+    in_last_part = partial.values[first:]
+    if operation in AT_LAST_DOT and in_last_part and "." not in partial.pieces[-1]:  # It would cut the placeholder.
+        in_last_part[-1]._unknown(f"in {operation}()", HINT)
+    if operation not in (*AT_LAST_SLASH, *AT_LAST_DOT) or text.endswith("/"):
+        return False
+    if any(value.kind not in (str, int, bool) or "/" in value.source for value in in_last_part):
+        return False
+    if operation in (*AT_LAST_SLASH, "Path.stem", "Path.with_stem"):
+        for value in in_last_part:
+            if value.kind is str:
+                assume(f'string({value.source}).contains("/")', False)
+    return True
+
+
+def _is_library_call(frame: FrameType) -> bool:
+    """Return whether the user's code has called a library's function."""
+    caller = frame.f_back
+    if caller is None or _is_library(caller.f_code.co_filename) or not _is_library(frame.f_code.co_filename):
+        return False
+    return "ffd" not in (_module(caller), _module(frame))
+
+
+@lru_cache(maxsize=4096)
+def _is_library(path: str) -> bool:
+    return _LIBRARY.match(path) is not None
 
 
 def _matters(operation: str, text: str, template: str) -> bool:

@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from ffd._portable.task_fields import PYTHON_LABEL
-from ffd.sdk._authoring.assumptions import Assumptions, assumptions
+from ffd.sdk._authoring.assumptions import Assumptions, assumptions, text_readers
 from ffd.sdk._authoring.builder import (
     PARAM_TYPES,
     UNIONS,
@@ -200,6 +200,7 @@ class Workflow:
             named_files: The file parameters that get a second parameter for the file's name.
         """
         from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, named_params
+        from ffd.sdk._authoring.mangled_text import refuse_mangled_placeholders
         from ffd.sdk._authoring.operator_hooks import checking_operators
         from ffd.sdk._authoring.partial_text import cuts, refuse_cut_placeholders
         from ffd.sdk._authoring.string_watch import is_project_file, watching_strings
@@ -216,11 +217,13 @@ class Workflow:
             stack.callback(formatted.reset, formatted.set({}))
             stack.callback(assumptions.reset, assumptions.set(Assumptions(draft.tasks)))
             stack.callback(cuts.reset, cuts.set({}))
+            stack.callback(text_readers.reset, text_readers.set({}))
             stack.callback(named_params.reset, named_params.set(named_files))
             operators = checking_operators(lambda file: file == path or is_project_file(file, draft.root))
             with operators as on_import, watching_strings(formatted.get(), on_import):
                 returned = function(**values)
             refuse_cut_placeholders([fields for _, fields in draft.tasks.values()])
+            refuse_mangled_placeholders((fields for _, fields in draft.tasks.values()), path, draft.root)
             assumptions.get().add_checks(header)
             if is_read and "outputs" not in header:
                 results = results_of(returned, draft)
