@@ -120,6 +120,26 @@ def test_an_upgrade_reruns_only_the_tasks_that_import_the_package(daemon, direct
     assert hits(succeed(daemon, tasks)) == set(tasks)
 
 
+def test_another_activated_environment_reruns_only_the_tasks_whose_packages_differ(daemon, monkeypatch):
+    tasks = cached({name: f"{PYTHON} -c 'import {name}'" for name in ("used", "other")})
+    for name, version, expected in (("a", 1, set()), ("b", 2, {"other"}), ("b", 2, set(tasks))):
+        site = os.path.abspath(f"{name}/lib/python3/site-packages")
+        install(site, "used", version)
+        install(site, "other", 1)
+        monkeypatch.setenv("VIRTUAL_ENV", os.path.abspath(name))
+        monkeypatch.setenv("PYTHONPATH", site)
+        assert hits(succeed(daemon, tasks)) == expected
+
+
+def test_a_file_counts_whose_bare_name_an_uncached_task_passes(daemon):
+    tasks = {"fetch": {"run": "cp source rows; echo name=rows >>$FFD_OUTPUT", "outputs": {"name": "string"}}}
+    tasks |= cached({"fit": "cat ${{ tasks.fetch.outputs.name }} >model.txt"})
+    for text in ("1", "2"):
+        write({"source": text})
+        succeed(daemon, tasks)
+        assert Path("model.txt").read_text() == text
+
+
 HEALTHY = {
     "appends": "open('train.log', 'a').write('x'); open('all.csv', 'a').write('1'); open('a.pt', 'w').write('1')",
     "also_appends": "open('all.csv', 'a').write('2')",

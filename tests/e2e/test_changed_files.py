@@ -343,7 +343,7 @@ def test_a_recording_that_cannot_start_is_reported(daemon):
     tasks = {name: {"run": command, "cache": True} for name, command in commands.items()}
     run = succeed(daemon, tasks)
     warned = [name for name in tasks if "did not start" in cli(daemon, "get", f"{run.handle}/{name}").stdout]
-    assert warned == ["set", "isolated"]
+    assert warned == ["isolated"]
     write({"data": "2"})
     assert changed_files(succeed(daemon, tasks))["reader"] == "data"
 

@@ -157,6 +157,23 @@ def test_large_inputs_gangs_and_edits_during_the_task(daemon):
     assert changed == {"edited": "data", "large": "large", "many": "late"}
 
 
+@pytest.mark.parametrize("header", [{}, {"code": "."}])
+def test_a_command_that_sets_the_python_path_is_recorded(daemon, header):
+    write({"src/fit.py": "import os, sys; open('da' + 'ta'); assert os.getcwd() not in sys.path[1:]", "data": "1"})
+    scripts = {
+        "prefix": f"A=1 PYTHONPATH=src {PYTHON} -m fit",
+        "export": f'export PYTHONPATH="$PWD/src${{PYTHONPATH:+:/none}}"\n{PYTHON} -m fit',
+        "env": f"env PYTHONPATH='src' {PYTHON} -m fit",
+    }
+    tasks = {name: {"run": script, "cache": {"version": "1"}} for name, script in scripts.items()}
+    tasks["as_directory"] = {"run": "PYTHONPATH=src; cd $PYTHONPATH", "cache": True}
+    tasks["as_text"] = {"run": "test $(echo PYTHONPATH=src | wc -c) = 15", "cache": True}
+    for _ in range(2):
+        assert changed_files(succeed(daemon, tasks, **header)) == {}
+    write({"data": "2"})
+    assert changed_files(succeed(daemon, tasks, **header)) == dict.fromkeys(scripts, "data")
+
+
 def test_what_is_not_recorded(daemon):
     write({"hunter-22": "1"})
     tasks = {

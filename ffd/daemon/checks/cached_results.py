@@ -53,6 +53,7 @@ class CachedResults:
         sources: SubmittedSources,
         later_outputs: LaterOutputs,
         writes: WriteChecks,
+        environment_of: Callable[[int], str],
     ) -> None:
         self._state = state
         self._reader = reader
@@ -60,6 +61,7 @@ class CachedResults:
         self._sources = sources
         self._later_outputs = later_outputs
         self._writes = writes
+        self._environment_of = environment_of
         self._excused: dict[int, dict[str, set[str]]] = {}  # by run and task, the used-up outputs of its hits
 
     def forget(self, workflow: int) -> None:
@@ -125,7 +127,8 @@ class CachedResults:
         of_writes, used_up = await self._writes.changes(live, task, writes)
         by_note = {}
         for note in set(packages.values()):
-            changes, unread = await self._reader.read(partial(changed_packages, note), math.inf)
+            compare = partial(changed_packages, note, self._environment_of(live.row.id))
+            changes, unread = await self._reader.read(compare, math.inf)
             by_note[note] = changes or ChangedReads(unchecked=tuple(unread))
         of_packages = {item: by_note[note] for item, note in packages.items()}
         return _merged(of_reads, of_writes, of_packages), used_up

@@ -3,6 +3,9 @@
 The read recorder logs each top-level module, such as /venv/lib/python3.12/site-packages/yaml. Its distribution is the
 one whose RECORD file lists it, here PyYAML-6.0.2. That file has a hash of each installed file, so its checksum also
 tells two builds of one version apart. A module without a distribution counts as an ordinary file. The I/O is blocking.
+
+If the packages came from the environment that the run inherited, such as /venv, the note has that directory too, with
+no entries. A run that inherits another environment then does not reuse the result if that has other versions.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ DIRECTORIES_COUNT = 16  # whose distributions are remembered
 _Packages = dict[str, dict[str, str]]
 
 
-def record_packages(modules: Iterable[str]) -> str:
+def record_packages(modules: Iterable[str], environment: str) -> str:
     """Return the note to store with a result, or "" if the daemon sees none of the top-level `modules`."""
     packages: _Packages = {}
     for module in sorted(modules):
@@ -35,11 +38,13 @@ def record_packages(modules: Iterable[str]) -> str:
         with suppress(OSError):
             for entry, text in _versions(directory, name):
                 packages.setdefault(directory, {})[entry] = text
+    if environment and any(_is_site_of(directory, environment) for directory in packages):
+        packages[environment] = {}
     return recorder.OPTIONAL + msgspec.json.encode(packages).decode() if packages else ""
 
 
-def changed_packages(note: str) -> ChangedReads:
-    """Compare a stored note with the packages that are installed now."""
+def changed_packages(note: str, environment: str) -> ChangedReads:
+    """Compare a stored note with the packages that are installed now, also in the run's inherited `environment`."""
     try:
         packages = msgspec.json.decode(note.removeprefix(recorder.OPTIONAL), type=_Packages)
     except msgspec.DecodeError:
@@ -55,7 +60,27 @@ def changed_packages(note: str) -> ChangedReads:
                     changed.append(label)
             except OSError, ValueError:
                 unchecked.append(label)
+    earlier = next((directory for directory, versions in packages.items() if not versions), "")
+    if earlier and environment not in ("", earlier):
+        used = {entry for directory in packages if _is_site_of(directory, earlier) for entry in packages[directory]}
+        try:
+            changed += [f"the package {entry}" for entry in _in_other_versions(used, environment)]
+        except OSError:
+            unchecked.append(environment)
     return ChangedReads(tuple(changed), tuple(unchecked))
+
+
+def _is_site_of(directory: str, environment: str) -> bool:
+    return directory.startswith((f"{environment}/lib/", f"{environment}/lib64/"))
+
+
+def _in_other_versions(distributions: set[str], environment: str) -> list[str]:
+    """Return the `distributions`, such as "PyYAML-6.0.2", of which an environment has only another version."""
+    found = Path(visit(environment)).glob("lib/python*/site-packages/*.dist-info")
+    installed = {path.stem.lower() for path in found}
+    names = {each.partition("-")[0] for each in installed}
+    missing = [each for each in distributions if each.lower() not in installed]
+    return sorted(each for each in missing if each.lower().partition("-")[0] in names)
 
 
 def _versions(directory: str, module: str) -> Iterator[tuple[str, str]]:

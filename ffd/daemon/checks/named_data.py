@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -91,10 +91,14 @@ class NamedData:
         records: SubmittedFiles,
         sources: SubmittedSources,
         read_blob: ReadBlob,
+        environment_of: Callable[[int], str],
     ) -> None:
         self._later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
         self._writes = WriteChecks(state, reader, deps.local_state("written-files"))
-        self.cached_results = CachedResults(state, reader, read_blob, sources, self._later_outputs, self._writes)
+        self.cached_results = CachedResults(
+            state, reader, read_blob, sources, self._later_outputs, self._writes, environment_of
+        )
+        self._environment_of = environment_of  # returns the Python environment that a run inherits
         self._imports: dict[int, dict[AttemptId, set[str]]] = {}  # by run, those of the gangs that are exiting
         self._state = state
         self._records = records
@@ -208,7 +212,8 @@ class NamedData:
             modules.update(report.imports)
         if not modules:
             return report
-        note, unread = await self._reader.read(partial(record_packages, tuple(modules)))
+        environment = self._environment_of(report.attempt.workflow)
+        note, unread = await self._reader.read(partial(record_packages, tuple(modules), environment))
         if unread and _must_record_files(task):
             return replace(report, artifact_warnings=report.artifact_warnings | _unchecked_warning(unread))
         return replace(report, named_reads={**report.named_reads, PACKAGES_NOTE: note}) if note else report

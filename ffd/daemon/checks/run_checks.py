@@ -48,7 +48,15 @@ class RunChecks:
         self._aliases = CheckpointAliases(reader)
         self._directories = ArtifactDirectories(term.state, reader, self.sources)
         self.records = SubmittedFiles(deps, term.state, reader, self.sources)
-        self.named_data = NamedData(deps, term.state, reader, self.records, self.sources, term.blobs.read)
+        self.named_data = NamedData(
+            deps,
+            term.state,
+            reader,
+            self.records,
+            self.sources,
+            term.blobs.read,
+            term.submitter_envs.python_environment,
+        )
         self.exits = EditedFilesCheck(term.state, deps.settings.limits, term.inbox.report, reader, self)
 
     async def at_submission(

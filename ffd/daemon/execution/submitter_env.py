@@ -184,6 +184,16 @@ class SubmitterEnvs:
         self.obstacles.pop(launch.attempt, None)
         return replace(launch, submitter_env=SecretValues(variables))
 
+    def python_environment(self, workflow: int) -> str:
+        """Return the directory of the activated Python environment that a run's tasks inherit, or ""."""
+        variables = left_behind_variables(self._deps, workflow) or os.environ
+        if self._files.has_variables_for_all_tasks(workflow):
+            try:
+                variables = self._files.read(workflow)
+            except Unavailable:  # No task can start either.
+                return ""
+        return (variables.get("VIRTUAL_ENV") or variables.get("CONDA_PREFIX") or "").rstrip("/")
+
     def warning_about(self, launch: Launch) -> WarningFound | None:
         """Return a warning if a task that a lasting daemon left behind inherits other values than it would have."""
         attempt = launch.attempt

@@ -81,8 +81,12 @@ class VariableFiles:
 
     def has_variables_for(self, launch: Launch) -> bool:
         """Return whether an attempt gets saved variables instead of the daemon's."""
-        path = self._paths.get(launch.attempt.workflow)
-        return path is not None and (launch.is_sbatch or path.suffix != SBATCH_SUFFIX)
+        workflow = launch.attempt.workflow
+        return workflow in self._paths if launch.is_sbatch else self.has_variables_for_all_tasks(workflow)
+
+    def has_variables_for_all_tasks(self, workflow: int) -> bool:
+        path = self._paths.get(workflow)
+        return path is not None and path.suffix != SBATCH_SUFFIX
 
     def read(self, workflow: int) -> dict[str, str]:
         """Return a run's saved variables. Raise Unavailable while they are unreadable."""

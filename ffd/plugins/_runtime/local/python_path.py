@@ -14,9 +14,12 @@ A script applies its default only if the variable is unset. So the task gets no 
 from __future__ import annotations
 
 import re
+import shlex
+from itertools import takewhile
 
 from ffd._portable.command_words import parse_imports
 from ffd._portable.program_files import Read, program_files, shell_scripts
+from ffd._portable.shell_commands import ShellScript
 
 # `${PYTHONPATH:-src}` in a shell, or `PYTHONPATH ?= src` in a Makefile. An empty default does not count.
 _DEFAULT = re.compile(r"""(?:\$\{PYTHONPATH:?[-=]["']*(?=[^"'}])|\bPYTHONPATH[ \t]*\?=[ \t]*(?=\S))([^}\n]*)""")
@@ -26,6 +29,9 @@ _TESTED_DEFAULT = re.compile(
 )
 _MESSAGE = re.compile(r"""^[ \t@]*+(?:echo|printf) (?:"[^"\n]*+"|[^"\n;&|>])*+$""", re.MULTILINE)
 _LITERAL = re.compile(r"[\w./:-]+")
+_BEFORE_PROGRAM = re.compile(r"\w+=.*|export|env", re.DOTALL)
+# An assignment whose value is not empty. After a colon, an empty value would add the working directory.
+_ASSIGNMENT = re.compile(r"""PYTHONPATH=(?=["']?(?:[\w./~]|\$\{?(?:PWD|HOME)\b|\$\(pwd\)))""")
 
 
 def path_before_shim(command: str, read: Read) -> str | None:
@@ -41,6 +47,26 @@ def path_before_shim(command: str, read: Read) -> str | None:
     if literal and _imports_ffd(command, read):
         return literal
     return None
+
+
+def with_first_entry(script: str, directory: str, read: Read) -> str:
+    """Put `directory` first in each value that a script assigns to PYTHONPATH, as in `PYTHONPATH=src python a.py`.
+
+    Change nothing if the script, or one that it runs, has another use of the variable, such as `cd $PYTHONPATH`.
+    """
+    if "PYTHONPATH=" not in script or any("PYTHONPATH" in text for text in shell_scripts(script, read).values()):
+        return script
+    commands = (
+        takewhile(lambda word: _BEFORE_PROGRAM.fullmatch(word.text), each.words)
+        for each in ShellScript(script).commands
+    )
+    assignments = [word for words in commands for word in words if _ASSIGNMENT.match(script, word.start)]
+    if sum(script.count("PYTHONPATH", word.start, word.end) for word in assignments) < script.count("PYTHONPATH"):
+        return script
+    for word in reversed(assignments):
+        start = word.start + len("PYTHONPATH=")
+        script = f"{script[:start]}{shlex.quote(directory)}:{script[start:]}"
+    return script
 
 
 def has_default(script: str) -> bool:

@@ -17,6 +17,8 @@ import sys
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from ffd._portable.program_files import read_file, shell_scripts
 from ffd.core.effects import Launch
 from ffd.host.installation import bundle_dir
@@ -25,7 +27,7 @@ from ffd.host.sdk_files import content_digest, sdk_files, write_copy
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.plugins import checksums
 from ffd.plugins._runtime import stack_hook, submitted_hook
-from ffd.plugins._runtime.local.python_path import has_default, path_before_shim
+from ffd.plugins._runtime.local.python_path import has_default, path_before_shim, with_first_entry
 from ffd.plugins.support import py_spy
 
 # Its path in a copy, for the shell wrapper. The hyphen keeps it from being importable in a task.
@@ -104,12 +106,23 @@ class SdkCopy:
         if path is not None:
             env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, path)))
 
-    def add_read_recorder(self, root: str, launch: Launch, env: dict[str, str], settings: str) -> None:
-        """Put the recorder of reads first on PYTHONPATH in `env`, unless `_path_to_extend` forbids it."""
-        if (path := _path_to_extend(root, launch, env)) is not None:
-            directory = f"{self.install(root)}/reads"
+    def add_read_recorder(self, root: str, launch: Launch, env: dict[str, str], settings: str) -> Launch:
+        """Put the recorder of reads first on PYTHONPATH in `env`, unless `_path_to_extend` forbids it.
+
+        Return the launch with the recorder also in the values that its script gives to PYTHONPATH.
+        """
+        if os.pathsep in root:
+            return launch
+        directory = f"{self.install(root)}/reads"
+        path = _path_to_extend(root, launch, env)
+        read = partial(read_file, os.path.join(launch.base_dir or "/", launch.workdir))
+        is_used_by_files = any("PYTHONPATH" in text for text in launch.files.values())
+        script = launch.script if is_used_by_files else with_first_entry(launch.script, directory, read)
+        if path is not None:
             env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, path)))
+        if path is not None or script != launch.script:
             env[SETTINGS_VARIABLE] = settings
+        return replace(launch, script=script)
 
 
 def _path_to_extend(root: str, launch: Launch, env: dict[str, str]) -> str | None:
