@@ -94,6 +94,13 @@ def test_unread_input_gets_a_warning_and_stays_unread(user):
     assert "warning" not in user.shell("true | ffd run --print -- cat")
 
 
+def test_piped_input_is_refused_but_a_loop_can_submit(user):
+    refused = user.shell("echo data | ffd run -- wc -l; echo code $?")
+    assert "does not get this standard input" in refused and "code 2" in refused
+    loop = user.shell("printf 'a\\nb\\n' | while read x; do ffd run --print -- echo $x > /dev/null; echo code $?; done")
+    assert loop.count("code 0") == 2
+
+
 @pytest.mark.full
 def test_a_breakpoint_is_explained(user):
     output = user.ffd("run --sweep s=1 -- python -c 'breakpoint()\nprint({s})'", code=1)

@@ -1,6 +1,7 @@
 """Warn about input that works differently in a one-line job than in a terminal, such as data on stdin.
 
-A task cannot read this command's stdin. A file that was redirected to it is refused, and other data gets a warning.
+A task cannot read this command's stdin. Data that was redirected or piped to it is refused. Data that it only inherits
+may be meant for another command of the script, so it gets a warning.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ def _sweep_notes(job: Job) -> list[str]:
 
 
 def stdin_doubt() -> str:
-    """Refuse a file that the user has redirected to this command. Return a doubt if such a file may be inherited.
+    """Refuse data that the user has given to this command. Return a doubt if it has inherited an unread file.
 
-    Data in a pipe gets neither, because it may belong to a `while read` loop.
+    An inherited pipe gets no doubt, because it may belong to a `while read` loop.
     """
     _refuse_redirected_stdin()
     return STDIN_WARNING if _stdin_has_file() else ""
@@ -52,11 +53,11 @@ def _stdin_has_file() -> bool:
 
 
 def _refuse_redirected_stdin() -> None:
-    """Refuse an unread file on stdin that the parent process does not have, as after `ffd run ... < FILE`."""
-    with suppress(OSError):  # Without /proc, the file may be inherited.
-        if _stdin_has_file() and not os.path.samestat(os.fstat(0), os.stat(f"/proc/{os.getppid()}/fd/0")):
+    """Refuse data on a stdin that the parent process does not have, as in `ffd run ... < FILE` or `... | ffd run`."""
+    with suppress(OSError):  # Without /proc, the data may be inherited.
+        if _stdin_has_data() and not os.path.samestat(os.fstat(0), os.stat(f"/proc/{os.getppid()}/fd/0")):
             message, _, hint = STDIN_WARNING.partition("; ")
-            raise Refusal(message, hint=hint)
+            raise Refusal(message, hint=f"{hint}, or add `< /dev/null` if it needs no input")
 
 
 def _stdin_has_data() -> bool:
