@@ -41,7 +41,7 @@ def main(directory: Path) -> None:
         plane.kubectl("-n", "ffd", "delete", "pods", "--all", "--wait=false")
 
     _pack(directory / "bare.tar", BARE, {"busybox": programs() / "bin/busybox"}, {})
-    settings = f'image = "{PYTHON}"\nclaims = ["runs"]\n'
+    settings = f'image = "{PYTHON}"\nclaims = ["runs"]\ncheckpoint_claim = "runs"\n'
     forms = FORMS | {"workers": {"command": ["python3", "-c", WORKERS, "workers"]}}
     forms["tee"] = {"command": ["sh", "-c", "python3 train.py tee | tee /dev/null; echo went on"]}
     forms["piped"] = {"run": "sh job.sh piped | tee /dev/null"}
