@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -84,7 +85,8 @@ def main(directory: Path) -> None:
 
         install(directory / "old")
         anyio.run(daemon.start)
-        ffd.connect().submit(workflow(STEPS, gang=2))
+        old_client = [sys.executable, "-m", "ffd", "submit", "-"]  # PYTHONPATH selects the installed release.
+        subprocess.run(old_client, input=json.dumps(workflow(STEPS, gang=2)), text=True, check=True)
         meet_again("old")
         assert daemon.stop() == 0
 

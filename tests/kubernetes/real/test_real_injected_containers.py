@@ -39,7 +39,6 @@ INJECTED = {  # The containers that the webhook adds, by the name of the task.
 }
 SUCCEEDING = {
     "sidecar": {"run": "true", "foreach": [1, 2, 3], "resources": {"gpus": 8}},
-    "cut": {"run": "printf text=%03500d 1 > $FFD_OUTPUT", "outputs": {"text": "string"}},
     "claims": {
         "run": "touch $FFD_CHECKPOINT_DIR/a $FFD_RUN_DIR/b; test -f /all/$FFD_WORKFLOW/run/b",
         "checkpoint": True,
@@ -49,6 +48,7 @@ SUCCEEDING = {
     "memory": {"image": PYTHON, "resources": {"shm": "64Mi"}, "run": "python3 -c 'b\"x\" * (200 << 20)'"},
     "entrypoint": {"image": PYTHON, "template": "entrypoint", "run": 'test "$ACTIVATED" = yes'},
 }
+CUT = {"run": "printf text=%03500d 1 > $FFD_OUTPUT", "outputs": {"text": "string"}}
 OVER_DISK = "dd if=/dev/zero of=$HOME/x bs=1M count=200; sleep 999"  # more than the task and its sidecar request
 # The child of the script needs two seconds after SIGTERM, and then looks for the sidecar's process.
 STOPPED = """sh -c 'trap "sleep 2; ps | grep -c [s]leep.99999$; exit" TERM; echo ready; sleep 999 & wait'; echo no"""
@@ -103,6 +103,7 @@ async def check_tasks(client: Client) -> None:
     refused, stopped = await submit(refused={"run": "true"}), await submit(stopped={"run": STOPPED})
     unmounted = await submit(unmounted={"run": "true", "volumes": [{"claim": "missing", "mount": "/d"}]})
     succeeding = await submit(**SUCCEEDING)
+    cut = await submit(cut=CUT)
     log = b""
     async for batch in client.follow_log(stopped, "stopped"):
         log += b"".join(lines.data for lines in batch.lines).removeprefix(f"{NO_BASH}\n".encode())
@@ -110,8 +111,8 @@ async def check_tasks(client: Client) -> None:
             await client.cancel(stopped)
     assert log.startswith(b"ready\n") and b"\n1\n" in log and b"no" not in log, log
     await until_succeeded(client, succeeding)
-    (cut,) = await client.items(succeeding, "cut")
-    assert not cut.outputs and "must be smaller than 3072 bytes" in cut.warning, cut
+    kind, message = await failure_of(cut)
+    assert kind == "output" and "must be smaller than 3072 bytes" in message, (kind, message)
     kind, message = await failure_of(refused)
     assert (
         kind == "error"

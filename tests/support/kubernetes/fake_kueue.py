@@ -59,7 +59,9 @@ class FakeKueue:
         metadata = pod["metadata"]
         if f"{GROUP}/queue-name" in metadata.get("labels", {}):
             metadata["labels"][f"{GROUP}/managed"] = "true"
-            containers = [(each.get("resources"), each.get("ports")) for each in pod["spec"]["containers"]]
+            containers = [
+                (each.get("resources", {}).get("requests"), each.get("ports")) for each in pod["spec"]["containers"]
+            ]
             shape = json.dumps([pod["spec"].get("nodeSelector"), containers])
             metadata.setdefault("annotations", {}).setdefault(ROLE_HASH, sha256(shape.encode()).hexdigest()[:8])
             metadata["finalizers"] = [*metadata.get("finalizers", []), FINALIZER]

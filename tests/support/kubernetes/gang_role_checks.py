@@ -120,7 +120,8 @@ async def roles_that_exceed_the_queue_together_fail(world: KubernetesWorld) -> N
 async def kueue_admits_eight_pod_sets_but_not_nine(world: KubernetesWorld) -> None:
     """The ninth pod set comes from a role whose nodes have different GPU models."""
     await world.nodes.add(1, first=4, **{"nvidia.com/gpu.product": "NVIDIA-A100-SXM4-80GB"})
-    roles = [(f"role_{number}", [0], {"resources": Resources(cpu_millis=number)}) for number in range(1, 8)]
+    sizes = range(201, 208)  # more than the sidecar's share, which comes out of each request
+    roles = [(f"role_{size}", [0], {"resources": Resources(cpu_millis=size)}) for size in sizes]
     async with opened(world) as watched:
         (message,) = await failures_of(watched, gang_of(*roles, ("last", [1, 4], {})))
         assert message.startswith("Kueue admits at most 8 kinds of pods together, but the gang has 9 ")

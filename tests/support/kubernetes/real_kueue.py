@@ -22,7 +22,6 @@ import shutil
 import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +29,7 @@ import yaml
 
 from ffd.testing.ports import free_ports
 from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
+from support.servers.lifecycle import responds
 
 MODULE = "sigs.k8s.io/kueue"
 VERSION = "v0.17.8"
@@ -132,19 +132,11 @@ def _run(plane: ControlPlane, port: int, health: int) -> None:
         "kueue", [*command, *kueue_command], cwd=directory, env={**os.environ, "KUBECONFIG": str(plane.kubeconfig)}
     )
     deadline_s = time.monotonic() + START_S
-    while not _is_ready(health):
+    while not responds(f"http://127.0.0.1:{health}/readyz"):
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(0.1)
         if process.returncode is not None or time.monotonic() > deadline_s:
             raise NotInstalled(f"Kueue failed to start: {(plane.directory / 'kueue.log').read_text()[-500:]}")
-
-
-def _is_ready(port: int) -> bool:
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz"):
-            return True
-    except OSError:
-        return False
 
 
 def _add_webhooks(plane: ControlPlane, port: int, ca_bundle: str) -> None:

@@ -22,12 +22,12 @@ import shutil
 import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
 
 from ffd.testing.ports import free_ports
 from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
 from support.kubernetes.real_kueue import BUILD_ENV, BUILD_S, FAST_BUILD, apply
+from support.servers.lifecycle import responds
 
 MODULE = "volcano.sh/volcano"
 VERSION = "v1.14.1"
@@ -85,7 +85,7 @@ def start_volcano(plane: ControlPlane) -> None:
     ]
     process = plane.run("volcano", command, cwd=plane.directory, env={**os.environ, "DEBUG_SOCKET_DIR": "."})
     deadline_s = time.monotonic() + START_S
-    while not _is_ready(port):
+    while not responds(f"http://127.0.0.1:{port}/healthz"):
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(0.1)
         if process.returncode is not None or time.monotonic() > deadline_s:
@@ -99,14 +99,6 @@ def open_queue(plane: ControlPlane, name: str, capability: dict[str, str] | None
     apply(plane, queue)
     status = json.dumps({"status": {"state": "Open"}})
     plane.kubectl("patch", "queues.scheduling.volcano.sh", name, "--subresource=status", "--type=merge", "-p", status)
-
-
-def _is_ready(port: int) -> bool:
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/healthz"):
-            return True
-    except OSError:
-        return False
 
 
 if __name__ == "__main__":
