@@ -60,6 +60,8 @@ OPTIONS_NOT_RUN = {
     "--print": "a shell",
     "--secret": "a terminal, in which to enter the secret",
     "--data": "the reader's data",
+    "--env HF_TOKEN": "the reader's key; see test_real_planted_keys.py",
+    "--notify -- python": "the reader's program",
 }
 # The changes that a page tells its reader to make for a cluster.
 REQUIREMENTS = 'defaults={"python": {"requirements": ["scikit-learn"]}}'

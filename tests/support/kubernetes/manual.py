@@ -24,8 +24,8 @@ from support.doc_pages import FENCE, PageRunner, first_missing
 PYTHON_TIMEOUT_S = 600
 PRETEND = re.compile(r" --pretend \S+")
 ONE_LINE_JOB = re.compile(r"^ffd (?:run|submit) (?:.* )?-- .*?(?=  #|$)", re.MULTILINE)
-# Parts of the documented output that name the local installation: its nodes, run IDs and daemon.
-LOCAL_DETAILS = re.compile(r'node-\d+|(?<=",)\d+(?=,"default")|^no daemon is running.*')
+# Parts of the documented output that name the local installation: its nodes, run IDs, daemon and terminal.
+LOCAL_DETAILS = re.compile(r'node-\d+|(?<=",)\d+(?=,"default")|^no daemon is running.*|^ *inherited variables in .*')
 ENDED = ("succeeded", "failed", "cancelled")
 
 Observations = dict[str, Any]
