@@ -107,6 +107,9 @@ class Training:
         self.hosts = [*map(self.site.host_of, self.wait(lambda: self.attempt().get("nodes")))]
         assert kept <= set(self.hosts), (self.number, kept, self.hosts)
 
+    def wait_for_ranks(self) -> None:
+        self.wait(lambda: len([*self.orders.glob(f"{self.number}.*.ready")]) == len(self.hosts))
+
     def train(self, starts_count: int = 0) -> None:
         """Train until ffd has seen a checkpoint, and the run has trained for as long as `starts_count` starts take."""
         began_s = time.monotonic()
@@ -210,6 +213,7 @@ def _disturb(site: Site, run: Training) -> None:
 
     # The outage outlasts the holds that a gang without progress would get.
     for _ in range(MAX_HOLDS_IN_A_ROW + 1):
+        run.wait_for_ranks()  # A rank that always failed before the other had started would look like a broken node.
         run.order("outage", "start")
         run.expect_end("error", "Stale file handle")
         run.next_attempt()

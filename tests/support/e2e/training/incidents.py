@@ -67,6 +67,7 @@ def main(program, steps):
     monitor.Monitor = OrderedMonitor
     if RANK == "0" and not os.path.exists("out/model"):
         run(program, "init")
+    (ORDERS / f"{ATTEMPT}.{RANK}.ready").touch()
     while not (is_ordered("start") and os.path.exists("out/model")):
         pause()
     obey()
