@@ -92,11 +92,17 @@ _ffd_wait_for_all() {
     _ffd_left=$_ffd_jobs;
     while _ffd_next_job; do set -- "$@" "$_ffd_pid"; done;
     [ $# != 0 ] || return 0;
-    _ffd_unknown=127;
+    _ffd_unknown=127 _ffd_waited=1 _ffd_option='';
+    # Since 5.1, Bash unsets this variable, and sets it again unless a trap interrupts the `wait`.
+    case ${BASH_VERSION-} in '' | [0-4].* | 5.0.*) ;; *) _ffd_option=-p_ffd_waited ;; esac;
   } 2>/dev/null;
-  command wait "$@" && _ffd_code=0 || _ffd_code=$?;
+  command wait ${_ffd_option:+"$_ffd_option"} "$@" && _ffd_code=0 || _ffd_code=$?;
   {
+    _ffd_completed=${_ffd_waited-};
+    # If this call is in a trap, the interrupted call reads the variable next.
+    _ffd_waited='';
     [ "$_ffd_code" -gt 128 ] || return 0;
+    [ -n "$_ffd_completed" ] || return "$_ffd_code";
     for _ffd_pid; do ! command kill -0 "$_ffd_pid" || return "$_ffd_code"; done;
     # All jobs have ended, so the code is either that of the last one or that of a signal that ended them too.
     command wait "$_ffd_pid";

@@ -24,6 +24,7 @@ SHELLS = {
 ENDED = "while kill -0 $! 2>/dev/null; do sleep 0.01; done"
 # This program exits with 1 when it is stopped, as torchrun does.
 SERVER = "sh -c 'trap \"exit 1\" TERM; : >up; while :; do sleep 0.01; done' &\nuntil [ -e up ]; do sleep 0.01; done"
+SLOW_TRAPS = ("trap 'sleep 0.1' TERM;", "trap 'wait; echo saved' TERM;")  # All jobs end while these run.
 
 
 @pytest.fixture(params=SHELLS)
@@ -164,7 +165,7 @@ def test_a_script_without_a_bare_wait_or_with_unclear_syntax_is_unchanged(script
 
 
 @pytest.mark.parametrize(
-    "trap", ["", "trap 'echo saved; exit' TERM;", "trap 'echo saved; exit 0' TERM;", "trap : TERM;"]
+    "trap", ["", "trap 'echo saved; exit' TERM;", "trap 'echo saved; exit 0' TERM;", "trap : TERM;", *SLOW_TRAPS]
 )
 @pytest.mark.parametrize("job", ["sleep 30", "sh -c 'trap \"exit 0\" TERM; sleep 30 & wait'"])
 @pytest.mark.parametrize("name", ["bash", "bash -c"])
