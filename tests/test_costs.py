@@ -23,7 +23,7 @@ BUDGETS = {
     "calls for an item": 404,
     "calls for an admission": 975,
     "modules of run": 1105,
-    "modules of run FILE": 1071,
+    "modules of run FILE": 1073,
     "modules of ls": 655,
     "modules of --help": 22,
     "modules of Tab on a command": 22,

@@ -29,7 +29,6 @@ from ffd.cli.running.repeat import (
 )
 from ffd.cli.running.run_summary import hints_for
 from ffd.cli.running.submit import AFTER, NOTIFY, WorkflowSubmission, params_options
-from ffd.cli.running.unawaited import UnawaitedRuns
 from ffd.cli.session import Session, pass_session
 from ffd.cli.source import Source, collect_params, read_source, report_rejection
 from ffd.display import terminal
@@ -139,6 +138,8 @@ def run(
         if not await _review_submission(client, result, workflow, progress):
             return exit_codes.REFUSED
         if detach:
+            from ffd.cli.running.unawaited import UnawaitedRuns
+
             UnawaitedRuns(session.config).add(result.workflow)
             _print_detached(result, workflow, form, session.program())
             return exit_codes.OK

@@ -30,7 +30,6 @@ from ffd.cli.running.repeat import (
     with_own_files,
 )
 from ffd.cli.running.run_summary import Hints, hints_for
-from ffd.cli.running.unawaited import UnawaitedRuns
 from ffd.cli.session import Session, pass_session
 from ffd.cli.source import COMMAND_SOURCE, Source, collect_params, read_source, report_rejection
 from ffd.display import terminal
@@ -363,6 +362,8 @@ class _Batch:
                 self.exit_code = self.exit_code or error_code
             else:
                 if result.handle and not self._follows:
+                    from ffd.cli.running.unawaited import UnawaitedRuns
+
                     UnawaitedRuns(self._session.config).add(result.workflow)
                 _print_result(result, request, self._form)
                 self.accepted.append((result, hints_for(self._session, request.path, request.code_dir)))
