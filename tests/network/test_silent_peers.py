@@ -249,7 +249,7 @@ async def waiting_client(lab):
     client.set_wait_callback(lambda error, _: notices.append(error.message))
     client.set_reconnect_timeout(1)  # stands for the usual limit, which a failover exceeds
     client._outlast_failovers()
-    waiting = lab.start(_wait_for_each(client, [page], None, 0, "ended", "text"))
+    waiting = lab.start(_wait_for_each(client, [page], None, Mock(), 0, "ended", "text"))
     await daemon.engine.watching.wait()
     await link.cut(accepts=False)
     await lab.until(lambda: notices)
@@ -277,7 +277,7 @@ async def wait_with_timeout(lab):
     page = await client.get((await client.submit(HELLO)).handle)
     client._outlast_failovers()
     await link.cut(accepts=False)
-    assert await lab.ends(_wait_for_each(client, [page], None, 1_000, "ended", "json")) == exit_codes.TIMED_OUT
+    assert await lab.ends(_wait_for_each(client, [page], None, Mock(), 1_000, "ended", "json")) == exit_codes.TIMED_OUT
 
 
 async def first_connection(lab):
