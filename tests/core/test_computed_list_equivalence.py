@@ -173,6 +173,6 @@ def history(seed: int, is_computed: bool) -> list[Any]:
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seed", effort.seeds([*range(40), 76919042, 17305814], fresh=300, quick=4))
+@pytest.mark.parametrize("seed", effort.seeds([*range(40), 76919042, 17305814, 51833994], fresh=300, quick=4))
 def test_a_computed_list_behaves_like_a_given_one(seed: int) -> None:
     assert history(seed, is_computed=True) == history(seed, is_computed=False)

@@ -211,9 +211,10 @@ def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
     """Return whether `task` depends on something inside the sub-workflow that `need` names.
 
     It does if it needs one of the inner tasks, or reads a result that the sub-workflow declares. The other inner tasks
-    then do not automatically count as upstream. Return False if `need` names an ordinary task.
+    then do not automatically count as upstream. Return False if `need` names an ordinary task, or a sub-workflow whose
+    list is empty, so that it has no copies.
     """
-    if not dag.tasks[need.task].is_workflow:
+    if not dag.copies.get(need.task):
         return False
     if any(name == need.task for name, _ in results_read(dag, input_sources(task))):
         return True
