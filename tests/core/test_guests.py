@@ -444,10 +444,13 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
 
     guests = {}
     stops = set()
+    host_requests = {}  # A host can end before its guest is stopped.
 
     def admitted(at_ms: int, event: ev.ItemAdmitted) -> None:
         if event.guest is not None:
             guests[event.attempt] = event.guest
+            hosts = [cluster.world.tags[host.workflow] for host in event.guest.hosts]
+            host_requests[event.attempt] = {(host.gpus, host.replicas) for host in hosts}
 
     def stopping(at_ms: int, event: ev.AttemptStopping) -> None:
         if event.cause.reason != "guest":
@@ -456,7 +459,7 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
         assert guests[event.attempt].is_stoppable and may_be_stopped(cluster, job), f"seed {seed}: stopped {job}"
         # Equal gangs share their guests, so the gang that started after an earlier stop need not be the host.
         hosts = guests[event.attempt].hosts
-        requests = {(each.gpus, each.replicas) for each in (cluster.world.tags[host.workflow] for host in hosts)}
+        requests = host_requests[event.attempt]
         starts_count = sum(len(each.starts) for each in cluster.jobs if (each.gpus, each.replicas) in requests)
         stop = event.attempt.workflow, hosts, starts_count
         assert stop not in stops, f"seed {seed}: the same gang stopped {job} twice"
