@@ -209,12 +209,24 @@ def run_trials(count: int, fails: Callable[[int, Place], bool], seed: int = 0) -
 def test_sweep_without_retry_reruns_the_victims_of_a_broken_gpu(bad_trials: tuple[int, ...]) -> None:
     world = run_trials(100, lambda trial, place: is_gpu_3(place) or trial in bad_trials)
     failed = [event.attempt.item for event in world.of(ev.AttemptEnded) if event.outcome == "failed"]
-    assert len(set(failed) - set(bad_trials)) <= 12 + len(bad_trials)
+    assert len(failed) == len(set(failed)) <= 15
     succeeded = {event.attempt.item for event in world.of(ev.AttemptEnded) if event.outcome == "succeeded"}
     assert succeeded == set(range(100)) - set(bad_trials)
     assert quarantines(world) == {("n1", (3,))}
     assert world.of(ev.ItemsRequeued)[0].quarantined == "GPU 3 of n1"
     assert not world.of(ev.DoubtRaised)
+
+
+def test_victim_does_not_return_to_its_gpu_on_probation_while_other_trials_run() -> None:
+    world = cluster(nodes(1, gpu_count=4), is_gpu_3, Behaviour(run_ms=5_000, exit_code=1), run_ms=48 * HOUR_MS)
+    world.send(sweep(9, retry=0))
+    world.run(HOUR_MS)
+    world.restart()
+    world.run(40 * HOUR_MS)
+    failed = [event.attempt.item for event in world.of(ev.AttemptEnded)]
+    assert failed == list(range(3, 9))
+    world.run()
+    assert world.states()[""] == "succeeded"
 
 
 def test_victims_that_may_not_run_again_get_a_doubt() -> None:
@@ -227,7 +239,7 @@ def test_victims_that_may_not_run_again_get_a_doubt() -> None:
     assert doubt.text.startswith("failed on GPU 3 of n1 while") and doubt.text.endswith(".1/t`")
 
 
-@effort.each_seed(range(6), fresh=100)
+@effort.each_seed([*range(6), 51833770], fresh=100)
 def test_bad_parameters_keep_at_most_one_gpu_out_of_service_and_not_for_long(seed: int) -> None:
     rng = random.Random(seed)
     first = rng.randrange(20)

@@ -19,7 +19,7 @@ the length of a quarantine and the limits on how much of the cluster can be in q
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -140,12 +140,27 @@ class FailureHistory:
                 rows |= self._set(node, updated)
         return rows
 
-    def clear(self, node: str, gpus: Collection[int] = ()) -> dict[str, bytes]:
-        """Forget the failures on the given GPUs, or on the whole node if `gpus` is empty."""
+    def clear(self, node: str) -> dict[str, bytes]:
+        """Forget the failures on a node."""
         if node not in self.nodes:
             return {}
-        cleared = frozenset(gpus)
-        return self._set(node, tuple([one for one in self.nodes[node] if gpus and cleared.isdisjoint(one.gpus)]))
+        return self._set(node, ())
+
+    def forgive(self, node: str, gpus: Collection[int], is_waiting: Callable[[ItemKey], bool]) -> dict[str, bytes]:
+        """Stop blaming the given GPUs, or the whole node if `gpus` is empty, when their probation begins.
+
+        An item that still waits to run again keeps its failure there as `PASSED_OVER`, and so prefers other hardware.
+        """
+        if node not in self.nodes:
+            return {}
+        forgiven = frozenset(gpus)
+        kept: list[Failure] = []
+        for failure in self.nodes[node]:
+            if gpus and forgiven.isdisjoint(failure.gpus):
+                kept.append(failure)
+            elif is_waiting(failure.item):
+                kept.append(replace(failure, kind=PASSED_OVER))
+        return self._set(node, tuple(kept))
 
     def _set(self, node: str, failures: tuple[Failure, ...]) -> dict[str, bytes]:
         self._suspects.pop(node, None)

@@ -66,16 +66,18 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
     """Return the suspect hardware on which an item must not be retried now, or None.
 
     An item avoids a suspect only if it has failed on that node and nowhere else, and if it can run without the suspect.
-    Failures in several places point to its program.
+    Failures in several places point to its program. Hardware on probation counts too (see `_waits_for_sibling`).
     """
     devices = failed_devices(state, live, task.name, number)
     if len(devices) != 1:
         return None
-    node, _ = devices[0]
+    node, failed_gpus = devices[0]
 
     suspect_gpus, suspected_until_ms = state.failures.suspect(node, state.policy)
-    if suspected_until_ms <= now_ms:
-        return None  # The node is not a suspect, or no longer.
+    if suspected_until_ms <= now_ms:  # The node is not a suspect, or no longer.
+        if not _waits_for_sibling(state, live, task, devices[0]):
+            return None
+        suspect_gpus = failed_gpus
     if suspect_gpus and is_whole_node(state, node, suspect_gpus):
         suspect_gpus = WHOLE_NODE
 
@@ -83,6 +85,21 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
     if not _fits_without_device(state, task, suspect):
         return None
     return suspect
+
+
+def _waits_for_sibling(state: State, live: LiveWorkflow, task: Task, failed: Device) -> bool:
+    """Return whether a victim of a quarantine stays off the hardware that it failed on, which is now on probation.
+
+    That hardware is free first, so the same victim would test it after each quarantine, and use up its reruns. It waits
+    only while another item of its task runs, whose hardware will become free.
+    """
+    if not live.tasks[task.name].row.has_rerun_victims:
+        return False
+    node, gpus = failed
+    mark = state.health.mark(node)
+    if mark.quarantine != "probation" and not any(gpu in mark.gpus and not mark.gpus[gpu].until_at_ms for gpu in gpus):
+        return False
+    return any((other.workflow, other.task) == (live.row.id, task.name) for other, _, _ in state.active_attempts())
 
 
 def _fits_without_device(state: State, task: Task, avoided: Device) -> bool:
@@ -247,7 +264,8 @@ def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, no
 def _suspicion_end_times(state: State, node: str, now_ms: int) -> Iterator[int]:
     """Yield the times when `node` may stop being a suspect: its failures expire, or an attempt on it may succeed."""
     _, failures_expire_at_ms = state.failures.suspect(node, state.policy)
-    yield failures_expire_at_ms
+    if failures_expire_at_ms > now_ms:
+        yield failures_expire_at_ms
     for attempt_id, attempt, _ in state.active_attempts():
         if any(place.node == node for place in attempt.places):
             yield end_at_ms(state, attempt_id, now_ms)

@@ -11,6 +11,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.cluster import node_health
+from ffd.core.cluster.failure_history import ItemKey
 from ffd.core.cluster.node_health import NodeMark
 from ffd.core.model import REMOVED, Node
 from ffd.core.state.node_capacities import set_nodes, sync_node_health, update_nodes
@@ -100,7 +101,14 @@ class NodeState(PersistentState):
 
     def _node_on_probation(self, e: ev.NodeOnProbation, at_ms: int) -> None:
         self._mark_node(e.node, node_health.on_probation(self.health.mark(e.node), e.gpus))
-        self._dirty_meta.update(self.failures.clear(e.node, e.gpus))
+        self._dirty_meta.update(self.failures.forgive(e.node, e.gpus, self._is_waiting))
+
+    def _is_waiting(self, item: ItemKey) -> bool:
+        workflow, name, number = item
+        live = self.workflows.get(workflow)
+        if live is None or name not in live.tasks or number >= len(live.tasks[name].items):
+            return False
+        return live.tasks[name].items[number].state in ("ready", "backoff")
 
     def _node_proven(self, e: ev.NodeProven, at_ms: int) -> None:
         self._mark_node(e.node, node_health.proven(self.health.mark(e.node), e.gpus))

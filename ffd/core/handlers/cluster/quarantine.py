@@ -27,7 +27,7 @@ from typing import Final
 
 from ffd.core import effects
 from ffd.core import events as ev
-from ffd.core.cluster.failure_history import HARDWARE_CAUSES, Culprit, Failure, culprit, item_key
+from ffd.core.cluster.failure_history import HARDWARE_CAUSES, PASSED_OVER, Culprit, Failure, culprit, item_key
 from ffd.core.cluster.node_health import drain_timer, gpus_text, length_ms, longest_ms, node_timer, quarantine_ms
 from ffd.core.handlers.cluster.victims import is_last_failure, may_run_again
 from ffd.core.handlers.doubts import raise_doubt
@@ -177,6 +177,7 @@ def _last_success_ms(state: State, node: str, failure: Failure) -> int:
         other.item[2]
         for other in state.failures.nodes[node]
         if other.item[:2] == (workflow, name) and other.gpus == failure.gpus and other.item[2] < len(task.items)
+        if other.kind != PASSED_OVER
     ]
     elsewhere_count = task.failed - sum(task.items[number].state == "failed" for number in here)
     if len(here) <= state.policy.quarantine_failures_count * (elsewhere_count + 1):
