@@ -31,7 +31,7 @@ FLOW_PARAMS = (
     "scope",
     "state",
 )
-# The default of `groups_max_age_ms` for people, which is longer than a holiday. A CI job's claims describe the job, and
+# The default of `groups_max_age_ms` for users, which is longer than a holiday. A CI job's claims describe the job, and
 # nobody can withdraw them, so they have no limit by default.
 GROUPS_MAX_AGE_MS = 60 * 86_400_000
 _OMITTED = -1
