@@ -33,11 +33,12 @@ async def forbid(request: web.Request) -> web.StreamResponse:
     )
 
 
-def test_missing_namespace_affects_only_its_tenant(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["configmaps", "pods"])
+def test_missing_namespace_affects_only_its_tenant(tmp_path: Path, kind: str) -> None:
     async def scenario() -> None:
         rules = {"namespace": "ml-{tenant}", "service_account": "{tenant}"}
         async with fake_world(tmp_path, **rules) as world, opened(world) as watched:
-            world.api.on_request("POST", "/ml-theirs/pods", forbid)
+            world.api.on_request("POST", f"/ml-theirs/{kind}", forbid)
             await watched.launch(msgspec.structs.replace(world.order(A, Wish()), project="theirs"))
             await watched.until(lambda reports: bool(reports))
             (report,) = watched.reports

@@ -229,7 +229,7 @@ def test_api_server_accepts_pod_with_template_and_volumes(
         runtime_class="", service_account="default", labels={"a/b": "c"}, annotations={"a/b": "c d"},
         capabilities=("IPC_LOCK",), user_id=0, host_network=True, priority_class="system-node-critical",
     )  # fmt: skip
-    settings = KubernetesSettings(image="any", claims=("{tenant}.*",), templates={"rdma": rdma})
+    settings = KubernetesSettings(image="any", sidecar_image="ffd", claims=("{tenant}.*",), templates={"rdma": rdma})
     volumes = (Volume("team.data", "/data", "c4/en", True), Volume("team.data", "/all"))
     placements = (Place("a"), Place("b"))
     launch = Launch(A, "w.1", "team", placements, argv=("true",), volumes=volumes, template="rdma")
@@ -376,10 +376,10 @@ def test_in_cluster_daemon_config_works(
     monkeypatch.setenv("KUBECONFIG", str(kubeconfig))  # In a pod, the daemon would use its service account.
     grpcs, https = free_ports(2)
     config = write_local_config(plane, DAEMON, tmp_path, https)
-    environments: list[dict[str, str]] = []
+    environments: list[dict[str, Any]] = []
 
     def behave(pod: dict[str, Any]) -> Life:
-        environments.append({var["name"]: var.get("value", "") for var in pod["spec"]["containers"][0]["env"]})
+        environments.append({var["name"]: var for var in pod["spec"]["containers"][0]["env"]})
         return Life()
 
     async def scenario() -> None:
@@ -396,7 +396,10 @@ def test_in_cluster_daemon_config_works(
 
     asyncio.run(scenario())
     (env,) = environments
-    assert (env["FFD_ADDRESS"], env["FFD_CA"]) == ("grpcs://ffd-daemon.ffd.svc:7443", plane.certificate.read_text())
+    assert env["FFD_ADDRESS"]["value"] == "grpcs://ffd-daemon.ffd.svc:7443"
+    source = env["FFD_CA"]["valueFrom"]["configMapKeyRef"]
+    sdk_map = json.loads(plane.kubectl("-n", "ffd", "get", "configmap", source["name"], "-o", "json"))
+    assert sdk_map["data"][source["key"]] == plane.certificate.read_text()
 
 
 @pytest.mark.full

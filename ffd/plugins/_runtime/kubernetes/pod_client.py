@@ -43,6 +43,11 @@ def path_of(pod: Pod) -> str:
     return f"{collection(API, pod.metadata.namespace, 'pods')}/{pod.metadata.name}"
 
 
+def namespace_in(path: str) -> str:
+    """Return the namespace of a collection's path, such as `ml` for `/api/v1/namespaces/ml/pods`."""
+    return path.split("/")[4]
+
+
 class Pods:
     """A client that manages task pods in one namespace, or in one namespace per tenant.
 
@@ -64,7 +69,7 @@ class Pods:
         self._shared_locks: dict[str, asyncio.Lock] = {}
         self._has_built_sdk = False
         self._sdk_lock = asyncio.Lock()
-        self._denied_since_s: dict[str, float | None] = {}  # For each namespace that has accepted a pod, by path.
+        self._denied_since_s: dict[str, float | None] = {}  # For each namespace that has accepted a pod.
         self._clears_managed_fields = True  # False once the cluster has refused a patch only for that reason.
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
@@ -80,7 +85,7 @@ class Pods:
         except Refused as error:
             error.message = explain_rejection(error.message)
             return await self._get_existing(key, path, error)
-        self._denied_since_s[path] = None
+        self._denied_since_s[namespace_in(path)] = None
         return created
 
     async def _get_existing(self, key: Key, path: str, error: Refused) -> Pod:
@@ -108,11 +113,11 @@ class Pods:
         """
         if self.namespace or not isinstance(error, PluginError) or self._api.health.failing_watches:
             return error
-        if path in self._denied_since_s:
-            since_s = self._denied_since_s[path] = self._denied_since_s[path] or time.monotonic()
+        namespace = namespace_in(path)
+        if namespace in self._denied_since_s:
+            since_s = self._denied_since_s[namespace] = self._denied_since_s[namespace] or time.monotonic()
             if time.monotonic() - since_s < self._settings.patience_ms / 1000:
                 return error
-        namespace = path.split("/")[4]
         message = f"the project's namespace {namespace} does not exist, or ffd lacks permissions in it"
         _log.warning("%s (apply config/kubernetes/tenant to set it up): %s", message, error.message)
         return Refused(403, "Forbidden", f"{message}; ask the ffd operator to set up the namespace", "fail task")
@@ -210,8 +215,8 @@ class Pods:
         """Create an object that all pods in a namespace share if it is missing. Return why it was rejected, or "".
 
         If Kubernetes rejects the object, log `warning`. Raise Unavailable instead while the API server may be
-        restarting, or if ffd lacks the permission and `awaits_permission` is set. The answer is reused for
-        `RECREATE_S`, unless `check_now` is set.
+        restarting, or if `awaits_permission` is set and ffd lacks a permission that may return (see
+        `_as_tenant_error`). The answer is reused for `RECREATE_S`, unless `check_now` is set.
         """
         object_path = f"{path}/{body['metadata']['name']}"
         async with self._shared_locks.setdefault(path, asyncio.Lock()):
@@ -228,9 +233,13 @@ class Pods:
                     did_exist = object_path in self._shared and not last_failure
                     exists = await self._exists(object_path, if_denied=did_exist)
                 failure = "" if exists else error.message
-                is_denied = awaits_permission and "is forbidden: User " in failure
-                if is_denied or (failure and self._api.health.failing_watches):
+                if failure and self._api.health.failing_watches:
                     raise as_retryable(error) from None
+                if awaits_permission and "is forbidden: User " in failure:
+                    denial = self._as_tenant_error(path, permission_error(error))
+                    if not isinstance(denial, Refused):
+                        raise as_retryable(error) from None
+                    failure = denial.message
             if failure and failure != last_failure:
                 _log.warning("%s: %s", warning, failure)
             self._shared[object_path] = time.monotonic() + RECREATE_S, failure
