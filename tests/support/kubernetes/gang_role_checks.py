@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 
 from ffd.core.effects import Launch, RoleLaunch, Staging
@@ -77,7 +78,10 @@ async def unequal_pods_start_together_and_leave_nothing(world: KubernetesWorld) 
         if backend == "volcano":
             spec = (await world.nodes.call("GET", f"{VOLCANO_GROUPS}/{group}"))["spec"]
             amounts = {name: quantity(str(amount)) for name, amount in spec["minResources"].items()}
-            assert (spec["minMember"], amounts) == (5, {"cpu": 1.5, "nvidia.com/gpu": 14})
+            settings = world.settings_table  # The trainer's CPUs include those of its sidecar.
+            assert float(amounts.pop("cpu")) == pytest.approx(1.5 + 4 * settings.sidecar_cpus_count)
+            assert amounts.pop("memory", 0) == 5 * settings.sidecar_memory_bytes
+            assert (spec["minMember"], amounts) == (5, {"nvidia.com/gpu": 14})
         await world.nodes.finish(world.name(A, 1))
         await watched.exits(A)
         await watched.runtime.stop(A, 5, 1_000, "leader-done")
