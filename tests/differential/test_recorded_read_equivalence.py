@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 from support import effort
-from support.e2e.recorded_reads import changed_files, library_env, write
+from support.e2e.recorded_reads import changed_files, hydra_env, library_env, write
 from support.e2e.staging import submit_directory, succeed
 
 __all__ = ["submit_directory"]  # a fixture
@@ -113,7 +113,7 @@ def test_reads_of_the_standard_library(runner, seed):
 @pytest.mark.server
 @effort.each_seed((0,), fresh=3)
 def test_reads_of_hydra_and_pandas(runner, seed):
-    check_edits(runner, seed, LIBRARIES, HYDRA, library_env("hydra-pandas", "pandas", "hydra-core==1.*", "pandas"))
+    check_edits(runner, seed, LIBRARIES, HYDRA, hydra_env())
 
 
 @pytest.mark.full

@@ -54,10 +54,10 @@ class Site:
         self.targets = targets
         self.prometheus = prometheus
 
-    async def ffd(self, *args, stream="stdout"):
+    async def ffd(self, *args):
         result = await asyncio.to_thread(run_ffd, *args, "--address", self.leader.address)
         assert result.returncode == 0, result.stderr
-        return getattr(result, stream)
+        return result.stdout
 
     async def submit(self, name, life, gpus=8, project="default", **fields):
         self.world.nodes.behave = lambda pod: life
@@ -138,7 +138,7 @@ async def healthy_and_then_stalled(site):
     await site.submit("behind", endless, gpus=4, project="vision")
     await site.fires("FfdClusterStalled")
     await site.until('increase(ffd_gpu_seconds_total{class="reserved"}[10m]) > 0')
-    reservations = await site.ffd("gpus", stream="stderr")
+    reservations = await site.ffd("gpus")
     assert re.search(r"31 H100 +4 +pretrain.2/train of llm +unknown +endpoint.1/train of apps", reservations)
     await site.ffd("cancel", "endpoint.1", "--project", "apps")
     await site.resolves("FfdClusterStalled")

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.e2e.recorded_reads import changed_files, hits, library_env, write
+from support.e2e.recorded_reads import changed_files, hits, hydra_env, write
 from support.e2e.staging import daemon, submit_directory, succeed
 from support.pytorch import trainer_env
 
@@ -57,7 +57,7 @@ def assert_settled(daemon, tasks):
 
 
 def test_hydra_with_an_editable_package(daemon):
-    env = library_env("hydra-pandas", "pandas", "hydra-core==1.*", "pandas")
+    env = hydra_env()
     write({"train.py": HYDRA, "conf/config.yaml": "lr: 1", "lib/mine.py": "x = 1"})
     write({"site/mine.pth": os.path.abspath("lib"), "site/sitecustomize.py": "import site; site.addsitedir('site')"})
     env["PYTHONPATH"] += os.pathsep + os.path.abspath("site")

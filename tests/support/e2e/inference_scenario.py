@@ -55,7 +55,7 @@ def task_env(directories: list[Path]) -> dict[str, str]:
 def with_defaults(text: str, defaults: dict) -> str:
     """Add task defaults to the workflows in a part of the guide."""
     text = text.replace("\ncode: .\n", f"\ncode: .\ndefaults: {json.dumps(defaults)}\n")
-    return text.replace("\n@ffd.workflow(", f"\n@ffd.workflow(defaults={defaults!r}, ")
+    return text.replace("\n@ffd.workflow\n", f"\n@ffd.workflow(defaults={defaults!r})\n")
 
 
 def write_project(directory: Path, defaults: dict, texts: list[str] = TEXTS) -> None:

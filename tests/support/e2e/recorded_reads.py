@@ -37,6 +37,11 @@ def hits(run: ffd.Run) -> set[str]:
     return {row["task"] for row in run.tasks if "with the cached result" in run[row["task"]].why()}
 
 
+def hydra_env():
+    """Return the variables for Hydra and pandas. Hydra 1.3 cannot parse its arguments on Python 3.14."""
+    return library_env("hydra-1.4-pandas", "pandas", "hydra-core>=1.4.0rc3", "pandas")
+
+
 def library_env(name, module, *packages):
     """Install packages once, and return the variables with which a task finds them."""
 
