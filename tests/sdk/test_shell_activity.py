@@ -164,7 +164,8 @@ def test_a_background_service_that_keeps_logging_does_not_count(tmp_path: Path, 
 
 def test_a_short_ssh_command_counts_once(tmp_path: Path, start) -> None:
     assert start("sh", "-c", MARK_USE).wait() == 0 and not os.listdir(tmp_path)  # This task is not a shell.
-    (tmp_path / USED).touch()
+    tmp_path.rmdir()  # A task's spool directory need not exist yet.
+    Activity(str(tmp_path))
     os.utime(tmp_path / USED, (0, 0))
     watch = Activity(str(tmp_path))
     start("sh", "-c", MARK_USE).wait()

@@ -32,6 +32,7 @@ class Activity:
         self._mark = f"FFD_SPOOL_DIR={spool_dir}"
         self._used_path = os.path.join(spool_dir, USED)
         with suppress(OSError):
+            os.makedirs(spool_dir, mode=0o700, exist_ok=True)  # The local runtime and Slurm do not create it.
             os.close(os.open(self._used_path, os.O_WRONLY | os.O_CREAT, 0o600))
         self._command_ns = self._last_command_ns()
         self._ticks = {pid: process.cpu_ticks for pid, process in self._processes(0)}
