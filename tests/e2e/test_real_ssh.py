@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import pytest
 from support.e2e import ssh_scenario as scenario
-from support.e2e.exec_scenario import WAIT_S, finish
+from support.e2e.exec_scenario import WAIT_S, Cli, finish
 from support.e2e.harness import RealDaemon
 from support.e2e.ssh_scenario import FFD, HOST, TASK, Ssh, proxy_of, running
 from support.waiting import eventually
@@ -163,6 +163,8 @@ def listening_sockets() -> set[str]:
 @pytest.mark.full
 @pytest.mark.safety
 def test_a_shared_connection_stays_with_its_run_and_ends_with_it(daemon: RealDaemon, ssh: Ssh) -> None:
+    ssh.env["FFD_TOKEN"] = new_token(daemon, "ben", "admin")
+    ssh.admin = Cli(daemon.address, ssh.env)  # A name without a number means the user's own run.
     with ssh.running_tasks("box", {"work": TASK}), ssh.shared_connection("box.ffd") as (master, shared):
         first = ssh.run(*shared, "box.ffd", "pwd")
         with ssh.running_tasks("box", {"work": TASK}):

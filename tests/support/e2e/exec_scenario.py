@@ -48,11 +48,13 @@ NO_SLEEPERS = "for pid in $(cat pids); do while grep -qs 601 /proc/$pid/cmdline;
 
 
 class Cli:
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, env: dict[str, str] | None = None) -> None:
         self._prefix = [sys.executable, "-m", "ffd.cli.main", "--address", address]
+        self._env = env
 
     def start(self, *args: str, **files: Any) -> Popen[bytes]:
-        return Popen([*self._prefix, *args], **{"stdin": PIPE, "stdout": PIPE, "stderr": PIPE, **files})
+        options = {"stdin": PIPE, "stdout": PIPE, "stderr": PIPE, "env": self._env, **files}
+        return Popen([*self._prefix, *args], **options)
 
     def run(self, *args: str, stdin: bytes = b"") -> tuple[int, bytes, str]:
         return finish(self.start(*args), stdin)
