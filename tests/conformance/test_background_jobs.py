@@ -15,7 +15,8 @@ pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", r
 # Two GPU tasks each leave a job. The second exits just before the supervisor kills what the first has left.
 TWO_EXITS = """
 import os, socket
-from ffd.plugins._runtime.local.supervisor import Connection, Supervisor
+from ffd.plugins._runtime.local.supervisor import Connection, Supervisor, reserve_record_fd
+reserve_record_fd()
 os.mkdir("live")
 listener, link = socket.socketpair()
 supervisor = Supervisor(listener)

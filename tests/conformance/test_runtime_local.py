@@ -464,16 +464,15 @@ def test_a_kernel_without_pidfds_gets_a_signal_unless_the_pid_is_reused(tmp_path
     assert child.returncode == (0 if is_reused else -signal.SIGKILL)
 
 
-def test_replicas_start_under_a_python_that_was_built_for_an_old_libc(
+def test_a_replica_without_gpus_starts_without_copying_the_supervisor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Simulate conda's Python, whose posix_spawn cannot create a session."""
-    program = tmp_path / "old_supervisor.py"
+    """Count the forks that run Python in the child, each of which doubles the cost of a start."""
+    program, forks = tmp_path / "counting_supervisor.py", tmp_path / "forks"
     program.write_text(f"""
-import os, runpy
-def posix_spawn(*args, **more):
-    raise RuntimeError("posix_spawn: setsid unavailable on this platform")
-os.posix_spawn = posix_spawn
+import os, pathlib, runpy
+forks = []
+os.register_at_fork(before=lambda: (forks.append("x"), pathlib.Path({str(forks)!r}).write_text("".join(forks))))
 runpy.run_path({supervisor_client._PROGRAM!r}, run_name="__main__")
 """)
     monkeypatch.setattr(supervisor_client, "_PROGRAM", str(program))
@@ -485,6 +484,7 @@ runpy.run_path({supervisor_client._PROGRAM!r}, run_name="__main__")
             assert (await watched.exits(attempt))[0].exit_code == 0
 
     asyncio.run(check(LocalWorld(tmp_path)))
+    assert forks.read_text() == "x"  # The supervisor forks once, to detach.
 
 
 def test_oom_kills_are_distinguished_from_other_kills(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

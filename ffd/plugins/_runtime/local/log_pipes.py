@@ -300,22 +300,6 @@ def has_starting_job(group: int, pids: Iterable[int]) -> bool:
     return False
 
 
-def open_error_pipe(above_fd: int) -> tuple[int, int]:
-    """Return the read and write ends of a pipe through which a forked child can report that its exec failed.
-
-    The child may overwrite the descriptors up to `above_fd`, so the write end gets a higher number.
-    """
-    reader, writer = os.pipe()
-    try:
-        renumbered_writer = fcntl.fcntl(writer, fcntl.F_DUPFD_CLOEXEC, above_fd + 1)
-    except OSError:
-        os.close(reader)
-        raise
-    finally:
-        os.close(writer)
-    return reader, renumbered_writer
-
-
 def _is_pipe(path: str) -> bool:
     try:
         return stat.S_ISFIFO(os.stat(path).st_mode)
