@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -219,6 +220,27 @@ def test_a_py_spy_that_hangs_is_given_up(tmp_path: Path) -> None:
     (tmp_path / "py-spy").write_text(f"#!/bin/sh\nexec {shutil.which('sleep')} 999")
     (tmp_path / "py-spy").chmod(0o755)
     assert py_spy._read_process(str(tmp_path / "py-spy"), os.getpid(), time.monotonic() + 0.1) == py_spy.TOO_SLOW
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("owns_gil", "empty_count", "reads_count", "has_frames"),
+    [(True, 1, 2, True), (True, 9, py_spy.TRIES_COUNT, False), (False, 1, 1, False)],
+)
+def test_a_running_thread_without_frames_is_read_again(tmp_path, owns_gil, empty_count, reads_count, has_frames):
+    empty = json.dumps([{"owns_gil": owns_gil, "frames": []}])
+    whole = json.dumps([{"owns_gil": owns_gil, "frames": [{"filename": "a.py", "line": 1, "name": "train"}]}])
+    program, reads = tmp_path / "py-spy", tmp_path / "reads"
+    reads.write_text("0\n")
+    program.write_text(f"""#!/bin/sh
+read count < {reads}
+echo $((count + 1)) > {reads}
+if [ $count -lt {empty_count} ]; then echo '{empty}'; else echo '{whole}'; fi
+""")
+    program.chmod(0o700)
+    threads = py_spy._read_process(str(program), os.getpid(), time.monotonic() + 60)
+    assert threads == {os.getpid(): (("a.py", 1, "train"),) if has_frames else ()}
+    assert int(reads.read_text()) == reads_count
 
 
 AGAIN = """if not sys.argv[1:]:

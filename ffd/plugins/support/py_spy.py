@@ -85,18 +85,25 @@ def _read_process(program: str, pid: int, deadline_s: float) -> Threads | str:
         return NOT_ALLOWED if isinstance(error, PermissionError) else FAILED
     command = [program, "dump", "--nonblocking", "--json", "--pid", str(pid)]
     env = {"FFD_EXEC_ID": "py-spy"}  # Other probes then do not count py-spy as part of the task.
-    for _ in range(TRIES_COUNT):
+    for number in range(1, TRIES_COUNT + 1):
         left_s = deadline_s - time.monotonic()
         if left_s <= 0:
             return TOO_SLOW
         try:
             output = subprocess.run(command, env=env, capture_output=True, timeout=left_s, check=True).stdout
-            return _parse(pid, json.loads(output), _is_free_threaded(pid, output))
+            threads = json.loads(output)
+            if number == TRIES_COUNT or not any(map(_may_be_torn, threads)):
+                return _parse(pid, threads, _is_free_threaded(pid, output))
         except subprocess.TimeoutExpired:
             return TOO_SLOW
         except (OSError, subprocess.CalledProcessError, ValueError, LookupError, TypeError, AttributeError):
             continue
     return FAILED
+
+
+def _may_be_torn(thread: dict[str, Any]) -> bool:
+    """Return whether a thread holds the GIL but has no frames, as when it changed them while py-spy was reading."""
+    return bool(thread.get("owns_gil")) and not thread["frames"]
 
 
 def _is_free_threaded(pid: int, dump: bytes) -> bool:
