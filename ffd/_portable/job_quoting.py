@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 PLACEHOLDER = re.compile(r"(?<!\$)\{(\w+)\}")
 EXPRESSION_START = r"\$(?=\{\{)"
-_EXPRESSION = re.compile(r"\$\{\{ (?:matrix\.(\w+)(?:\[0\])?|('\$')|'\\r') \}\}")  # as `_pieces` writes one
+_EXPRESSION = re.compile(r"\$\{\{ (?:matrix\.(\w+)(?:\[0\])?|'([${])'|'\\r') \}\}")  # as this module writes one
 Sweep = Mapping[str, list[str]]
 NO_SWEEP: Sweep = {}
 
@@ -38,6 +38,11 @@ def unexpanded(text: str, sweep: Sweep = NO_SWEEP) -> str:
     return "".join(piece for piece, _ in _pieces(text, sweep, r"\$"))
 
 
+def literal(text: str) -> str:
+    """Quote text like `unexpanded`, and escape each `{name}` too, so that the sweep of a repeat does not replace it."""
+    return PLACEHOLDER.sub(r"${{ '{' }}\1}", unexpanded(text))
+
+
 def shell_word(text: str, sweep: Sweep = NO_SWEEP) -> str:
     """Quote text as one word of a `run` script, whose line endings the daemon normalizes."""
     pieces = _pieces(text, sweep, rf"{EXPRESSION_START}|\r")
@@ -45,8 +50,8 @@ def shell_word(text: str, sweep: Sweep = NO_SWEEP) -> str:
 
 
 def as_typed(text: str) -> str:
-    """Undo `argument` or `unexpanded`. For example, `--lr=${{ matrix.lr }}` gives `--lr={lr}`."""
-    return _EXPRESSION.sub(lambda match: f"{{{match[1]}}}" if match[1] else "$" if match[2] else "\r", text)
+    """Undo `argument`, `unexpanded` or `literal`. For example, `--lr=${{ matrix.lr }}` gives `--lr={lr}`."""
+    return _EXPRESSION.sub(lambda match: f"{{{match[1]}}}" if match[1] else match[2] or "\r", text)
 
 
 def command_line(words: Iterable[str]) -> str:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from ffd.core.expr import parse_text
+from ffd.core.expr import ExprError, parse_text
 from ffd.core.spec import Template
 from ffd.core.spec_rules.command_text import VARIABLE
 from ffd.core.spec_rules.shell import Place, ShellReader, loop_place
@@ -39,6 +39,27 @@ class Script(NamedTuple):
     text: str
     bindings: dict[str, str]
     uses: tuple[Use, ...]
+
+
+def blank_expressions(source: str) -> str:
+    """Overwrite each expression with as many letters, so that its quotes are not taken for the shell's.
+
+    For example, `echo ${{ 'a' }}` gives `echo xxxxxxxxxx`. A script with an invalid expression stays as it is.
+    """
+    try:
+        parsed = parse_text(source)
+    except ExprError:
+        return source
+    if not isinstance(parsed, Template):
+        return source
+    pieces, start = [], 0
+    for index, part in enumerate(parsed.parts):
+        if index % 2:  # Literal text and expressions alternate.
+            part_end = source.index(part, start + len("${{")) + len(part)
+            part = "x" * (source.index("}}", part_end) + len("}}") - start)
+        pieces.append(part)
+        start += len(part)
+    return "".join(pieces)
 
 
 def compile_script(source: str) -> Script:

@@ -159,6 +159,7 @@ def test_a_shell_test_with_a_pattern_or_variable_gets_no_warning(warnings_of, te
     [
         ({"run": "train --out $(OUT)/a $(OUT)/b"}, "run", "write ${OUT}"),
         ({"run": "train '$(OUT)'"}, "run", "write ${OUT}, in double quotes"),
+        ({"run": """train "${{ '$' }}" '$(OUT)' """}, "run", "write ${OUT}, in double quotes"),
         ({"run": "cat <<END\n$(OUT)\nEND"}, "run", "write ${OUT}"),
         ({"run": "echo $(KEY)", "secrets": {"KEY": "a"}}, "run", "write ${KEY}"),
         ({"run": "echo $(MASTER_ADDR)", "gang": 2}, "run", "write ${MASTER_ADDR}"),
@@ -520,3 +521,8 @@ def test_the_examples_of_the_manual_get_no_warning(new_warnings):
 def test_no_example_of_the_manual_is_refused_as_a_mistake():
     faults = [(name, fault) for name, text in manual_examples() for fault in compile_source(text.encode()).faults]
     assert [(name, fault) for name, fault in faults if fault.code == "mistake"] == []
+
+
+@pytest.mark.parametrize("expression", ["${{ '$' }}", "${{'}}'}}", """${{ "it's" }}""", "${{ '{' }}", "${{ '“' }}"])
+def test_the_quotes_of_an_expression_are_not_those_of_the_shell(warnings_of, expression):
+    assert not warnings_of({"run": f"""echo "{expression}" {expression} '“quoted”'"""})

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from ffd.compiler.script import blank_expressions
 from ffd.core.spec_rules.shell import ShellReader
 
 # Matches a curly quote, except for an apostrophe inside a word, or a long dash at the start of an option.
@@ -31,10 +32,13 @@ class Lookalike(NamedTuple):
 
 def find_lookalikes(script: str) -> list[Lookalike]:
     """Return warnings for the first curly quote and the first long dash outside shell quotes and comments."""
+    if script.isascii():
+        return []
+    shell_text = blank_expressions(script)
     warnings: dict[str, Lookalike] = {}
     reader, end = ShellReader(), 0
-    for match in () if script.isascii() else _LOOKALIKE.finditer(script):
-        reader.feed(script[end : match.start()])
+    for match in _LOOKALIKE.finditer(shell_text):
+        reader.feed(shell_text[end : match.start()])
         end = match.start()
         if reader.place in ("bare", "assignment"):
             message, hint = _DASH if match.group()[0] in "–—" else _QUOTE

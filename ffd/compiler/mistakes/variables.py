@@ -19,6 +19,7 @@ from ffd._portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES, rendezvous
 from ffd._portable.task_fields import ONE_LINE_TASK
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawTask
+from ffd.compiler.script import blank_expressions
 from ffd.core.spec import Task
 from ffd.core.spec_rules.shell import ShellReader
 
@@ -78,6 +79,7 @@ def warn_of_references(text: str, names: Collection[str], path: Path, faults: Di
     """
     skipped: set[str] = set()
     if is_script:
+        text = blank_expressions(text)
         skipped = {*_COMMANDS, *(declared or defined for declared, defined in _FUNCTION.findall(text))}
     has_awk = _AWK.search(text) is not None
     shell = ShellReader()

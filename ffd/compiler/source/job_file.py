@@ -184,7 +184,7 @@ class JobFile:
         return options
 
     def literal_variables(self) -> list[str]:
-        """Return the variables from `--env NAME` that contain a sweep's `{name}`, which stays as it is there."""
+        """Return the variables from `--env NAME` that contain a `{name}`, which no sweep replaces there."""
         stored = self._task.get("env", {})
         return [name for name, value in self._env.items() if job_quoting.unexpanded(value, self.sweep) != stored[name]]
 

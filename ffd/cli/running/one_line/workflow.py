@@ -208,8 +208,9 @@ def _checkpoint(job: Job) -> dict[str, Any]:
 def _environment(job: Job, destination: Destination) -> dict[str, Any]:
     is_activated = destination.shares_files and "image" not in job.fields
     source = os.environ if job.activation is None else job.activation
-    passed = {name: source[name] for name in ACTIVATION if is_activated and name in source} | job.passed_env
-    env = {name: quoting.unexpanded(value) for name, value in passed.items()}
+    activation = {name: source[name] for name in ACTIVATION if is_activated and name in source}
+    env = {name: quoting.unexpanded(value) for name, value in activation.items()}
+    env |= {name: quoting.literal(value) for name, value in job.passed_env.items()}
     env |= {name: quoting.unexpanded(value, job.sweep) for name, value in job.env.items()}
     fields = {"inherit_env": destination.is_own and not job.sbatch, "env": env}
     return {name: value for name, value in fields.items() if value}
