@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import shlex
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from support.doc_pages import PageRunner
-from support.e2e.releases import for_releases, since, unpack_release
+from support.e2e.releases import for_releases, install, since, unpack_release
 
 from ffd.cli.running.one_line.data_code import ENTRIES_COUNT
 
@@ -296,7 +297,9 @@ def test_an_idempotency_key_ignores_what_ffd_generates(user: User) -> None:
 
 @for_releases(*since("0.4.0"))
 def test_a_key_of_an_earlier_release_still_matches(user: User, version: str) -> None:
-    release = unpack_release(version, user.home / "release")
+    with contextlib.chdir(user.home):
+        install(unpack_release(version, user.home / "release"))
+    release = user.home / "site"
     start = f"import sys; sys.path.insert(0, {str(release)!r}); from ffd.cli.main import main; main()"
     user.write(".env", "A=1")
     sweep = ("--sweep", "s=1,2", "--regex", "(?P<x>.+)", "--minimize", "x")

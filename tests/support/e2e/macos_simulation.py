@@ -83,6 +83,7 @@ def remove_linux() -> None:
                 delattr(module, name)
                 if name in getattr(module, "__all__", ()):
                     module.__all__.remove(name)
+    os.process_cpu_count = os.cpu_count  # as `os` defines it without `sched_getaffinity`
     import socket
 
     find_function, get_option, change_mode = ctypes.CDLL.__getitem__, socket.socket.getsockopt, os.fchmod
