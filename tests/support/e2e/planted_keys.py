@@ -74,6 +74,8 @@ class Planted:
         names = [name for route, name in variables.items() if route != "ignored file"]
         lines = [self._rng.choice(PRINTS).replace("NAME", name) for name in (*names, *names, "FFD_TOKEN")]
         self._rng.shuffle(lines)
+        if "inheritance" in variables:  # This line shows that the value has reached the task.
+            lines.append(f"env | grep ^{variables['inheritance']}=")
         secret = variables[self._rng.choice(["stored secret", "personal secret", "runtime's secret", "--env"])]
         ending = [f"sleep {wait_s}", f'echo "Error: ${self._rng.choice(names)} was refused"', "exit 3"]
         tasks = {
