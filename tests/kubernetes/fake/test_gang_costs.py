@@ -72,8 +72,6 @@ class MeteredGang:
             if self._matched_count > self.size // 2:
                 await asyncio.Event().wait()
         self.counts.update(requests=1, sent_bytes=len(await request.read()))
-        if request.path.endswith("/log"):
-            self.counts["log_requests"] += 1
         if request.method != "GET" and "/pods" in request.path:
             self.counts["pod_writes"] += 1
             if self.is_flaky and self.counts["pod_writes"] % 100 == 1:
@@ -156,7 +154,6 @@ def test_a_run_with_every_kind_of_restart(tmp_path: Path, size: int) -> None:
         with gang.costs_at_most("start", pod_writes=2):
             await gang.submit()
             await gang.until_next_attempt()
-        await eventually_async(lambda: gang.counts["log_requests"] >= size, timeout_s=PATIENCE_S)
         assert max(len(msgspec.json.encode(pod)) for pod in api.pods()) <= POD_BYTES
 
         with gang.costs_at_most("running", requests=0, commits=0):

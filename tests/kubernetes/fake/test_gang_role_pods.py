@@ -79,7 +79,8 @@ def test_each_pod_has_only_what_its_role_declares() -> None:
         assert [each["key"] for each in spec["tolerations"]] == ["nvidia.com/gpu", own]
         assert other not in json.dumps(container["command"]) and len(spec["initContainers"]) == 1
         is_server = own == "server"
-        assert container["resources"]["requests"] == ({"cpu": "500m"} if is_server else {"nvidia.com/gpu": "8"})
+        assert container["resources"]["requests"] == ({"cpu": "400m"} if is_server else {"nvidia.com/gpu": "8"})
+        assert not is_server or spec["initContainers"][0]["resources"]["requests"]["cpu"] == "100m"  # the rest
         assert ("torchrun" in container["command"]) != is_server
         assert json.loads(env["FFD_STAGING_0"]).get("service") == ({"restart_count": 2} if is_server else None)
 
