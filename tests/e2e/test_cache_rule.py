@@ -9,10 +9,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import anyio
 import pytest
 from support.e2e.recorded_reads import changed_files, hits, write
 from support.e2e.staging import WAIT_S, daemon, submit, submit_directory, succeed
 from support.waiting import eventually
+
+import ffd
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
@@ -256,17 +259,25 @@ def test_an_intermediate_file_is_made_again_for_a_task_whose_artifact_is_gone(da
     assert not succeed(daemon, tasks).doubts and Path("model.txt").read_text() == "1\n"
 
 
-@pytest.mark.parametrize("accepted", [[], ["cached_overwritten"]])
-def test_a_task_does_not_run_without_an_intermediate_file_unless_it_accepts_that(daemon, accepted):
+@pytest.mark.parametrize(("accepted", "restarts"), [([], False), ([], True), (["cached_overwritten"], False)])
+def test_a_task_does_not_run_without_an_intermediate_file_unless_it_accepts_that(daemon, accepted, restarts):
     write({"rate": "1"})
     tasks = cached({"prep": "echo 1 >features.tmp"})
-    tasks["tune"] = {"run": "echo rate=$(cat rate) >>$FFD_OUTPUT", "outputs": {"rate": "int"}}
+    tune = "touch tuning; until [ -e rate ]; do sleep 0.05; done; echo rate=$(cat rate) >>$FFD_OUTPUT"
+    tasks["tune"] = {"run": tune, "outputs": {"rate": "int"}}
     train = "(cat *.tmp || :; echo ${{ tasks.tune.outputs.rate }}) >model.txt"
     tasks |= cached({"train": train}, needs=["prep", "tune"], accept_doubts=accepted)
     tasks["clean"] = {"needs": ["train"], "run": "rm -f features.tmp"}
     assert [hits(succeed(daemon, tasks)) for _ in range(2)] == [set(), {"prep", "train"}]
-    write({"rate": "2"})  # The daemon cannot foresee the output of `tune`.
-    run = submit(daemon, tasks).wait(WAIT_S)
+    os.remove("rate")
+    os.remove("tuning")
+    run = submit(daemon, tasks)
+    eventually(lambda: Path("tuning").exists() and "prep" in hits(ffd.connect(daemon.address).run(run.handle)))
+    if restarts:
+        daemon.kill()
+        anyio.run(daemon.start)
+    shell("echo 2 >next; mv next rate")  # The daemon cannot foresee the output of `tune`.
+    run.wait(WAIT_S)
     if accepted:
         assert (run.state, Path("model.txt").read_text()) == ("succeeded", "2\n")
         return

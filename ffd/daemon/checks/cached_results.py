@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
@@ -29,6 +29,7 @@ from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.files.input_artifacts import TASK_SCHEME
 from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveWorkflow
+from ffd.daemon.checks.excused_outputs import ExcusedOutputs
 from ffd.daemon.checks.imported_packages import changed_packages
 from ffd.daemon.checks.later_outputs import LaterOutputs
 from ffd.daemon.checks.read_checks import ReadBlob, ReadChecker
@@ -52,6 +53,7 @@ class CachedResults:
         read_blob: ReadBlob,
         sources: SubmittedSources,
         later_outputs: LaterOutputs,
+        excused: ExcusedOutputs,
         writes: WriteChecks,
         environment_of: Callable[[int], str],
     ) -> None:
@@ -62,10 +64,10 @@ class CachedResults:
         self._later_outputs = later_outputs
         self._writes = writes
         self._environment_of = environment_of
-        self._excused: dict[int, dict[str, set[str]]] = {}  # by run and task, the used-up outputs of its hits
+        self._excused = excused
 
     def forget(self, workflow: int) -> None:
-        self._excused.pop(workflow, None)
+        self._excused.forget(workflow)
 
     async def changes(self, check: CheckArtifacts, find_stale: FindStale) -> Changes:
         """Compare the recorded files of cached results with the present ones."""
@@ -76,16 +78,15 @@ class CachedResults:
             versions = {name: decode_version(name, text) for name, text in texts.items()}
             self._later_outputs.watch(check.workflow, check.task, versions)
         found, used_up = await self._compare(live, check.task, check.reads)
-        if excused := self._excused.get(check.workflow, {}).get(check.task):  # A miss writes them again.
-            excused.difference_update(*(each.overwritten for each in found.values()))
+        self._excused.remove(check.workflow, check.task, (path for each in found.values() for path in each.overwritten))
         if not used_up:
             return found
         has_miss = any(each.overwritten or set(each.changed) - set(each.gone) for each in found.values())
-        if has_miss or not await self._will_dependents_hit(live, check.task, check.reads, {check.task}, find_stale):
-            return _merged(found, {item: ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
-        if check.workflow in self._state.workflows:
-            self._excused.setdefault(check.workflow, {}).setdefault(check.task, set()).update(*used_up.values())
-        return found
+        if not has_miss and await self._will_dependents_hit(live, check.task, check.reads, {check.task}, find_stale):
+            has_ended = check.workflow not in self._state.workflows
+            if has_ended or self._excused.add(check.workflow, check.task, chain(*used_up.values())):
+                return found
+        return _merged(found, {item: ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
 
     async def before_launch(self, launch: Launch) -> ReplicaExited | DoubtFound | None:
         """Return the failure of a task that would run after all without the used-up outputs of a task that it needs.
@@ -93,13 +94,13 @@ class CachedResults:
         A retry or the next run makes these outputs again. If either task accepts overwritten files, return a doubt.
         """
         attempt = launch.attempt
-        excused = self._excused.get(attempt.workflow)
+        excused = self._excused.of_run(attempt.workflow)
         if not excused or launch.report_only or (current := self._state.current(attempt)) is None:
             return None
         live, task, _, _ = current
         spec = task.vertex.spec
         if not spec.is_fanout or task.row.skips_cache:
-            excused.pop(attempt.task, None)  # It writes them again.
+            self._excused.remove(attempt.workflow, attempt.task)
         lacking = {need.task: sorted(excused[need.task]) for need in spec.needs if excused.get(need.task)}
         for name, paths in lacking.items():
             await self._writes.stop_excusing(live, name, paths)

@@ -51,6 +51,7 @@ from ffd.core.text import some
 from ffd.core.workflow.files.input_artifacts import input_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks.cached_results import CachedResults
+from ffd.daemon.checks.excused_outputs import ExcusedOutputs
 from ffd.daemon.checks.imported_packages import record_packages
 from ffd.daemon.checks.later_outputs import LaterOutputs
 from ffd.daemon.checks.read_checks import ReadBlob, open_snapshot
@@ -95,8 +96,9 @@ class NamedData:
     ) -> None:
         self._later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
         self._writes = WriteChecks(state, reader, deps.local_state("written-files"))
+        excused = ExcusedOutputs(state, deps.local_state("excused-outputs.json"))
         self.cached_results = CachedResults(
-            state, reader, read_blob, sources, self._later_outputs, self._writes, environment_of
+            state, reader, read_blob, sources, self._later_outputs, excused, self._writes, environment_of
         )
         self._environment_of = environment_of  # returns the Python environment that a run inherits
         self._imports: dict[int, dict[AttemptId, set[str]]] = {}  # by run, those of the gangs that are exiting
