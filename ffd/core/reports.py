@@ -177,8 +177,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         named_reads: The inputs that a cached task's command names. The daemon fills in this field.
         writes: The paths that a recorded replica wrote. A path's value is True if the replica appended to the file,
             read it before writing, or opened it as a SQLite database. Only the daemon uses this field.
-        imports: The paths of the top-level modules that a recorded replica imported from installed packages. Only the
-            daemon uses this field.
+        imports: The paths of the top-level modules that a recorded replica imported from installed packages, each with
+            the Unix time of its first import in nanoseconds, or 0 if that is unknown. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
         hint: See `Cause.hint`. It counts only if the replica failed.
@@ -211,7 +211,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     named_reads: Reads | None = None
     writes: dict[str, bool] | None = None
     hint: str = ""
-    imports: tuple[str, ...] = ()
+    imports: dict[str, int] | None = None
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

@@ -11,7 +11,7 @@ The processes of a replica append to one log just before each access, so a fork,
     os.listdir("shards")        l       shards          1c291ca3/a.csv/b.csv    CRC-32 of the names, and the names
     open("model.pkl", "wb")     w       model.pkl       -                       or `a` if it appends
     sqlite3.connect("runs.db")  s       runs.db         -
-    import yaml                 p       /site/yaml      -                       an installed top-level module
+    import yaml                 p       /site/yaml      1700000000000000000     an installed top-level module, and when
 
 A name is relative if the file is in the *project*: the submit directory or the copy of the snapshot.
 `plugins._runtime.recorded_reads` sets up the recording and reads the log.
@@ -28,6 +28,7 @@ from itertools import islice
 from os import close, fstat, getcwd, pread, scandir, stat, write  # A program's mocks must not see these calls.
 from os import open as open_fd
 from stat import S_ISREG
+from time import time_ns
 from zlib import crc32
 
 TYPE_CHECKING = False
@@ -346,7 +347,7 @@ class _Recorder:
         if module and module not in self._imported:
             self._imported.add(module)
             if self._log.claim(IMPORTED, module):
-                self._log.append(IMPORTED, module, "-")
+                self._log.append(IMPORTED, module, str(time_ns()))
 
     def _listed(self, target: Any) -> None:
         caller = sys._getframe(2).f_globals.get("__name__", "")

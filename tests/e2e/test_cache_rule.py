@@ -123,6 +123,23 @@ def test_an_upgrade_reruns_only_the_tasks_that_import_the_package(daemon, direct
     assert hits(succeed(daemon, tasks)) == set(tasks)
 
 
+def test_a_result_is_not_reused_if_its_package_was_upgraded_after_the_import(daemon):
+    install("target", "used", 1)
+    wait = "touch $0.waits; until [ -e upgraded ]; do sleep 0.05; done"
+    copy = f"{PYTHON} -c 'import used; print(used.x)' >$0.txt"
+    scripts = {"early": f"{copy}; {wait}", "late": f"{wait}; {copy}"}
+    env = {"PYTHONPATH": os.path.abspath("target")}
+    tasks = cached({name: script.replace("$0", name) for name, script in scripts.items()}, env=env)
+    run = submit(daemon, {name: task | {"resources": {"cpus": 0.1}} for name, task in tasks.items()})
+    eventually(lambda: Path("early.waits").exists() and Path("late.waits").exists())
+    install("target", "used", 2)
+    write({"upgraded": ""})
+    run.wait(WAIT_S, check=True)
+    assert Path("early.txt").read_text() == "1\n"
+    assert changed_files(succeed(daemon, tasks)) == {"early": "the package pyused-2"}
+    assert Path("early.txt").read_text() == "2\n" and hits(succeed(daemon, tasks)) == set(tasks)
+
+
 def test_another_activated_environment_reruns_only_the_tasks_whose_packages_differ(daemon, monkeypatch):
     tasks = cached({name: f"{PYTHON} -c 'import {name}'" for name in ("used", "other")})
     for name, version, expected in (("a", 1, set()), ("b", 2, {"other"}), ("b", 2, set(tasks))):

@@ -4,6 +4,9 @@ The read recorder logs each top-level module, such as /venv/lib/python3.12/site-
 one whose RECORD file lists it, here PyYAML-6.0.2. That file has a hash of each installed file, so its checksum also
 tells two builds of one version apart. A module without a distribution counts as an ordinary file. The I/O is blocking.
 
+The versions are read at the task's exit. If a package was replaced after the task had imported it, the imported version
+is unknown, and the note gets one that never matches.
+
 If the packages came from the environment that the run inherited, such as /venv, the note has that directory too, with
 no entries. A run that inherits another environment then does not reuse the result if that has other versions.
 """
@@ -11,7 +14,8 @@ no entries. A run that inherits another environment then does not reuse the resu
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -25,19 +29,26 @@ from ffd.host.file_changes.stalls import visit
 from ffd.host.file_changes.versions import decode_version, encode_version
 
 DIRECTORIES_COUNT = 16  # whose distributions are remembered
+_UNKNOWN_VERSION = "replaced"  # `decode_version` rejects it, so the package counts as changed.
 
 # By directory, the versions of its distributions, such as "PyYAML-6.0.2", and of its other modules, such as "a.py".
 _Packages = dict[str, dict[str, str]]
 
 
-def record_packages(modules: Iterable[str], environment: str) -> str:
-    """Return the note to store with a result, or "" if the daemon sees none of the top-level `modules`."""
+def record_packages(modules: Mapping[str, int], environment: str) -> str:
+    """Return the note to store with a result, or "" if the daemon sees none of the top-level `modules`.
+
+    `modules` has the time of each import, as in `ReplicaExited.imports`.
+    """
     packages: _Packages = {}
-    for module in sorted(modules):
+    for module, imported_at_ns in sorted(modules.items()):
         directory, name = os.path.split(module)
         with suppress(OSError):
             for entry, text in _versions(directory, name):
-                packages.setdefault(directory, {})[entry] = text
+                versions = packages.setdefault(directory, {})
+                if _was_replaced(directory, entry, imported_at_ns):
+                    versions[entry] = _UNKNOWN_VERSION
+                versions.setdefault(entry, text)
     if environment and any(_is_site_of(directory, environment) for directory in packages):
         packages[environment] = {}
     return recorder.OPTIONAL + msgspec.json.encode(packages).decode() if packages else ""
@@ -89,6 +100,16 @@ def _versions(directory: str, module: str) -> Iterator[tuple[str, str]]:
         with suppress(OSError):
             if version := Disk(directory).file(_file_of(entry), recorder.HASHED_FILE_BYTES):
                 yield entry, encode_version(version)
+
+
+def _was_replaced(directory: str, entry: str, imported_at_ns: int) -> bool:
+    """Return whether a distribution or module was installed after its import.
+
+    A distribution's directory has the time of its installation, whereas conda keeps older times on its files.
+    """
+    name = entry if entry.endswith(".py") else f"{entry}.dist-info"
+    installed_at_ns = os.stat(visit(os.path.join(directory, name))).st_mtime_ns
+    return 0 < imported_at_ns < installed_at_ns <= time.time_ns()
 
 
 def _file_of(entry: str) -> str:

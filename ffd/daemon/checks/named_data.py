@@ -101,7 +101,7 @@ class NamedData:
             state, reader, read_blob, sources, self._later_outputs, excused, self._writes, environment_of
         )
         self._environment_of = environment_of  # returns the Python environment that a run inherits
-        self._imports: dict[int, dict[AttemptId, set[str]]] = {}  # by run, those of the gangs that are exiting
+        self._imports: dict[int, dict[AttemptId, dict[str, int]]] = {}  # by run, those of the gangs that are exiting
         self._state = state
         self._records = records
         self._read_blob = read_blob
@@ -208,14 +208,15 @@ class NamedData:
         if report.named_reads is None or (current := self._state.current(report.attempt)) is None:
             return report
         _, task, _, running = current
-        modules = set(report.imports)
+        modules: dict[str, int] = {}
         if len(running.places) > 1:  # Only the last exit's notes are stored.
-            modules = self._imports.setdefault(report.attempt.workflow, {}).setdefault(report.attempt, set())
-            modules.update(report.imports)
+            modules = self._imports.setdefault(report.attempt.workflow, {}).setdefault(report.attempt, {})
+        for module, imported_at_ns in (report.imports or {}).items():
+            modules[module] = min(imported_at_ns, modules.get(module, imported_at_ns))
         if not modules:
             return report
         environment = self._environment_of(report.attempt.workflow)
-        note, unread = await self._reader.read(partial(record_packages, tuple(modules), environment))
+        note, unread = await self._reader.read(partial(record_packages, dict(modules), environment))
         if unread and _must_record_files(task):
             return replace(report, artifact_warnings=report.artifact_warnings | _unchecked_warning(unread))
         return replace(report, named_reads={**report.named_reads, PACKAGES_NOTE: note}) if note else report

@@ -30,6 +30,7 @@ PATH_CHARS = 300
 WRITES_COUNT = 200  # The last ones are reported, because a program saves its results at its end.
 OWN_NAMES_COUNT = 20  # A listed directory in which the task writes more names is one of its outputs.
 _ESCAPED = re.compile(r"(?![\w./-])[\x00-\x7f]")  # A shell can then read the output of `env` back.
+_TIME_NS = re.compile(r"[1-8][0-9]{18}")
 _STORABLE = re.compile("[^\0\ud800-\udfff]{1,4096}")
 
 
@@ -99,9 +100,17 @@ def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
     writes = {name: value == recorder.APPENDS or name in read_first for name, value in written[-WRITES_COUNT:]}
     databases = [name for kind, name, _ in entries if kind == recorder.CONNECTED and _STORABLE.fullmatch(name)]
     writes = dict.fromkeys(databases[: recorder.DATABASES_COUNT], True) | writes
-    modules = [name for kind, name, _ in entries if kind == recorder.IMPORTED and _STORABLE.fullmatch(name)]
-    imports = tuple(modules[: recorder.IMPORTS_COUNT])
+    imports = _imports(entries) or None
     return replace(exited, reads=_versions(entries), writes=writes or None, imports=imports, artifact_warnings=warnings)
+
+
+def _imports(entries: list[tuple[str, str, str]]) -> dict[str, int]:
+    """Return the time of each installed module's first import, or 0 if its entry has none."""
+    imports: dict[str, int] = {}
+    for kind, name, value in entries:
+        if kind == recorder.IMPORTED and _STORABLE.fullmatch(name) and len(imports) < recorder.IMPORTS_COUNT:
+            imports.setdefault(name, int(value) if _TIME_NS.fullmatch(value) else 0)
+    return imports
 
 
 def _versions(entries: list[tuple[str, str, str]]) -> Reads:
