@@ -14,7 +14,6 @@ no entries. A run that inherits another environment then does not reuse the resu
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -108,8 +107,9 @@ def _was_replaced(directory: str, entry: str, imported_at_ns: int) -> bool:
     A distribution's directory has the time of its installation, whereas conda keeps older times on its files.
     """
     name = entry if entry.endswith(".py") else f"{entry}.dist-info"
-    installed_at_ns = os.stat(visit(os.path.join(directory, name))).st_mtime_ns
-    return 0 < imported_at_ns < installed_at_ns <= time.time_ns()
+    status = os.stat(visit(os.path.join(directory, name)))
+    is_from_future = status.st_mtime_ns > status.st_ctime_ns  # Such a time was set, for example by `tar`.
+    return 0 < imported_at_ns < status.st_mtime_ns and not is_from_future
 
 
 def _file_of(entry: str) -> str:
