@@ -123,7 +123,8 @@ def test_an_upgrade_reruns_only_the_tasks_that_import_the_package(daemon, direct
     assert hits(succeed(daemon, tasks)) == set(tasks)
 
 
-def test_a_result_is_not_reused_if_its_package_was_upgraded_after_the_import(daemon):
+@pytest.mark.parametrize("copied_time_s", [1_000_000_000, 4_000_000_000], ids=["past", "future"])
+def test_a_result_is_not_reused_if_its_package_was_upgraded_after_the_import(daemon, copied_time_s):
     install("target", "used", 1)
     wait = "touch $0.waits; until [ -e upgraded ]; do sleep 0.05; done"
     copy = f"{PYTHON} -c 'import used; print(used.x)' >$0.txt"
@@ -133,6 +134,7 @@ def test_a_result_is_not_reused_if_its_package_was_upgraded_after_the_import(dae
     run = submit(daemon, {name: task | {"resources": {"cpus": 0.1}} for name, task in tasks.items()})
     eventually(lambda: Path("early.waits").exists() and Path("late.waits").exists())
     install("target", "used", 2)
+    os.utime("target/pyused-2.dist-info", (copied_time_s, copied_time_s))  # as `rsync -a` or `tar` would
     write({"upgraded": ""})
     run.wait(WAIT_S, check=True)
     assert Path("early.txt").read_text() == "1\n"

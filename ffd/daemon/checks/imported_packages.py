@@ -104,12 +104,11 @@ def _versions(directory: str, module: str) -> Iterator[tuple[str, str]]:
 def _was_replaced(directory: str, entry: str, imported_at_ns: int) -> bool:
     """Return whether a distribution or module was installed after its import.
 
-    A distribution's directory has the time of its installation, whereas conda keeps older times on its files.
+    This uses the ctime, because tools such as `tar` set the mtime. A distribution counts by its directory, because the
+    ctime of its files also changes when conda or uv links them into another environment.
     """
     name = entry if entry.endswith(".py") else f"{entry}.dist-info"
-    status = os.stat(visit(os.path.join(directory, name)))
-    is_from_future = status.st_mtime_ns > status.st_ctime_ns  # Such a time was set, for example by `tar`.
-    return 0 < imported_at_ns < status.st_mtime_ns and not is_from_future
+    return 0 < imported_at_ns < os.stat(visit(os.path.join(directory, name))).st_ctime_ns
 
 
 def _file_of(entry: str) -> str:
