@@ -1,7 +1,5 @@
 """Run the benchmarks named on the command line and print their results."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

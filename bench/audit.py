@@ -3,8 +3,6 @@
 The baseline is the same daemon, with the audit records left out of each commit. `audit 100000` uses a smaller log.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

@@ -6,8 +6,6 @@ methods copy to a directory on the same disk, beside a running daemon. Only ffd 
 The target for a repeated backup is a time that does not depend on the volume of unchanged blobs.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

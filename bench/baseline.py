@@ -3,8 +3,6 @@
 Each baseline commits every state transition to SQLite (WAL, synchronous=FULL) before acting on it.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

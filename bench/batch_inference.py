@@ -6,8 +6,6 @@ wrappers and the programs. Both run at the same time, so that noise affects them
 round.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

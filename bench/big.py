@@ -1,7 +1,5 @@
 """Measure the submission time, memory per task and total run time of a workflow with 100,000 tasks."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 `blobs 256 2000` transfers 256 MiB instead of 2 GiB, and collects with 2,000 stored workflows instead of 100,000.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

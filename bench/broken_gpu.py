@@ -3,8 +3,6 @@
 Each sweep has 60 trials of about ten minutes on four or eight GPUs, and runs in the real core on a virtual clock.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection
 

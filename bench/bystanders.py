@@ -12,8 +12,6 @@ free node, and fail in 2 to 60 seconds, while the first user's pipeline of 20-mi
     python -m bench.bystanders [FIRST_SEED [SEEDS_COUNT [PART_OF_A_LABEL]]]
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Iterator

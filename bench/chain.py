@@ -3,8 +3,6 @@
 The daemon first runs a warm-up chain and then idles briefly, which lets it preallocate the files for the measured run.
 """
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 from tempfile import mkdtemp

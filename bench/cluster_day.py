@@ -12,8 +12,6 @@ The exit code is 1 if a workflow, attempt, output, acknowledged checkpoint, audi
 workflow is lost or doubled, or if `ffd fsck` finds an error. Only a sample of the archived workflows is read back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

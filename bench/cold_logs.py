@@ -7,8 +7,6 @@ the final checkpoint makes that result an upper bound. The series of measured us
 requests a day for each running attempt.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

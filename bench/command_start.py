@@ -7,8 +7,6 @@ changes in the machine's speed affect all of them. An unmeasured first round cre
 targets either: `tests/test_costs.py` limits the modules that these commands import.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ The time runs from the submission to the workflow's end, with no-op tasks and a 
 `status` every 10 ms to measure pauses. The nested case has 200 copies, each of which computes a list of four.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from typing import Any

@@ -4,8 +4,6 @@ The same program runs in the task wrapper with and without `metrics`. It writes 
 to its log and to a TensorBoard file, and measures the CPU time of the wrapper and of the wrapper's other children.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Run a daemon subprocess with its own state directory and socket, for benchmarks that use the public client."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 In three scenarios, all dashboards show the same list, each shows a different workflow, and all show the overview.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing

@@ -4,8 +4,6 @@ The traces are not in the repository, because some of their licenses do not allo
 directory that FFD_BENCH_DATA names. docs/reference/benchmark-data.md credits their authors.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

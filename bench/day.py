@@ -17,8 +17,6 @@ The workload is generated with a fixed seed:
 * Each tenant's weight and nominal quota match its share of the Philly cluster.
 """
 
-from __future__ import annotations
-
 import random
 import resource
 import time

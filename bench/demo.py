@@ -4,8 +4,6 @@
 compiled core.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import time

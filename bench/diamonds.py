@@ -3,8 +3,6 @@
 Timing ends with the last event. The daemon is warmed up with 300 other workflows, and every workflow file is unique.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Awaitable, Callable

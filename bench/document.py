@@ -3,8 +3,6 @@
 The baselines call the underlying JSON, YAML and CEL libraries directly.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

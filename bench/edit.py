@@ -4,8 +4,6 @@ Each round edits a file, starts `ffd run` over TCP and waits for the line. The P
 is the same command for a workflow without `code` and `python`. CPU times cover the whole run, not only the first line.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import resource

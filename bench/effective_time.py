@@ -35,8 +35,6 @@ The model assumes that:
   in an outage, they fail after two minutes.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

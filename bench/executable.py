@@ -3,8 +3,6 @@
 Run `./dev binary` first. The two commands alternate, so that changes in the machine's speed affect both.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

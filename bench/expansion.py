@@ -3,8 +3,6 @@
 The baseline is `ffd lint` on a valid workflow with one task. The daemon uses the same compiler.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ The export is a replay of a stored SQLite log, so it includes reading, convertin
 client gets the same messages already encoded, and keeps 1,000 in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import sys

@@ -4,8 +4,6 @@ The baseline is a frozen leader, which gives no sign of death, so the standby wa
 to accept a workflow, which a client submits as soon as the standby reports that it leads.
 """
 
-from __future__ import annotations
-
 import signal
 import statistics
 import time

@@ -4,8 +4,6 @@ The daemon first runs a warm-up workflow and then idles briefly, which lets it p
 run.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import mkdtemp
 

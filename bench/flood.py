@@ -3,8 +3,6 @@
 The benchmark compares the latency of status calls with and without that task.
 """
 
-from __future__ import annotations
-
 import time
 
 import anyio

@@ -1,7 +1,5 @@
 """Run the command line, and write the start time and duration of each garbage collection to stderr."""
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -15,8 +15,6 @@ of the GPUs on working nodes. A gang that does not preempt loses the time until 
 eight on a node must end. A gang that fills its rack usually has to wait for the repair.
 """
 
-from __future__ import annotations
-
 import math
 from heapq import heappop, heappush
 from itertools import product

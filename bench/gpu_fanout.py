@@ -6,8 +6,6 @@ The machine has four stand-in GPUs, whose CUDA needs two seconds to start. Each 
 the command OTHER_FFD, such as that of an earlier release, or else this version with a CUDA that starts at once.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

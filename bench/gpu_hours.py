@@ -3,8 +3,6 @@
 The arguments are the seed and the days of that benchmark's workload, as in `gpu_hours 1 8`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from statistics import median

@@ -4,8 +4,6 @@ The stacks go through the daemon's real capture, from replicas that take a secon
 recorder's dumps go through the core, each in a step of its own, without a database.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

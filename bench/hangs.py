@@ -7,8 +7,6 @@ PyTorch's real NCCL backend runs over a stand-in for CUDA and NCCL, on a real da
     hangs record=yes            also replaces the logs and dumps that CI replays
 """
 
-from __future__ import annotations
-
 import re
 import sys
 

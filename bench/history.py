@@ -6,8 +6,6 @@ described once, so that no cache helps. The other workflows exist only in its in
 The target for archiving is to keep up with the rate at which workflows are submitted and run.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

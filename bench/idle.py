@@ -1,7 +1,5 @@
 """Measure the CPU and memory use of an idle daemon."""
 
-from __future__ import annotations
-
 import time
 
 import anyio

@@ -1,7 +1,5 @@
 """Measure the step time and the bytes written when one of 10,000 nodes changes. The targets are 5 ms and 2 KB."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from statistics import median

@@ -1,7 +1,5 @@
 """Compare the core's CPU time for a sweep with per-item resources and for plain fan-outs of the same items."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

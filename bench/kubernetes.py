@@ -6,8 +6,6 @@ It measures how soon a pod is created, and how soon a killed daemon is back. No 
 client makes the same API calls without scheduling or storing anything. `pod_cost` measures throughput.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

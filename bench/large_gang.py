@@ -6,8 +6,6 @@ This shows how the daemon's work grows with the size, and `pod_cost` compares a 
 `large_gang 1` restarts each gang once instead of three times, and `large_gang 1 32 64` also sets the sizes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -5,8 +5,6 @@ a cloud's, so that the connections are the bottleneck on a small machine too. `l
 20 MiB/s for each connection.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -4,8 +4,6 @@ The runs with many logs use the virtual runtime, and real processes write the lo
 takes a daemon and a size, and returns `Comparison`s, so that other benchmarks can call it.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

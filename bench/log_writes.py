@@ -5,8 +5,6 @@ same code without thinning. The rounds alternate, and the best of each is shown.
 in one process, which copies each write separately: the most that a write can cost.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import tempfile

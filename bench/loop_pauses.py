@@ -1,7 +1,5 @@
 """Run the command line, and write to stderr how much CPU time the daemon's event loop spends without running timers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

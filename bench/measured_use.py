@@ -4,8 +4,6 @@ The GPU driver is the tests' stand-in, so the time that a real driver spends in 
 the number of seconds for which the replicas are sampled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

@@ -4,8 +4,6 @@ Both daemons run each fan-out at the same time, so that noise affects them alike
 pair's times. `named_files 3` runs 3 rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, chdir
 from pathlib import Path

@@ -4,8 +4,6 @@ The wanted run is the oldest. All later runs have its name, belong to a colleagu
 them all. The cases take turns, and each time includes the daemon's queries but no API call.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 SQLite uses synchronous=FULL. Timing starts at submission and ends when the client receives the last event.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

@@ -7,8 +7,6 @@ In each round, the day runs with and without a sink for notices, in alternating 
 The runs are short, so only failures and doubts are mailed. The server is aiosmtpd, with STARTTLS and a login.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import AsyncExitStack
 from pathlib import Path

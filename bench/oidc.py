@@ -4,8 +4,6 @@ Batches of `list` calls with each token alternate on one daemon, and the median 
 role. The tokens are signed with RSA and have the sizes that Keycloak produces for 2, 120 and 200 groups.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import threading

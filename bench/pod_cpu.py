@@ -4,8 +4,6 @@ Both daemons have the Helm chart's settings, and take turns on one cluster. The 
 which include the pods, and of the daemon, less what they use when idle. The benchmark needs root.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -7,8 +7,6 @@ The baseline sets the same things on another empty daemon with bare API calls, a
 The target is a first `apply` in under a minute.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

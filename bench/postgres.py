@@ -5,8 +5,6 @@ One baseline replays the daemon's commits in sequence. The other commits a singl
 `./dev bench postgres 10000000` instead compares a database that holds that many finished tasks with an empty one.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from pathlib import Path

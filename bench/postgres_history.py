@@ -4,8 +4,6 @@ The copies differ only in workflow IDs, run and commit numbers, and timestamps. 
 the history that retention would keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import asyncpg

@@ -5,8 +5,6 @@ The fan-outs are timed from the start of the command to its end, and run as many
 Metaflow runs if it is installed beside the other peers (see `bench.peers`).
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

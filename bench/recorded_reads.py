@@ -4,8 +4,6 @@ Each pair is one run of a real daemon, with the same program in a task with `cac
 CPU at the same time, so that noise affects them alike. `recorded_reads 3` runs 3 pairs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

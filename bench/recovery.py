@@ -1,7 +1,5 @@
 """Measure recovery time after `kill -9` with 100,000 live tasks, with and without 1,000,000 finished tasks."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

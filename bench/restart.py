@@ -5,8 +5,6 @@ connected to this process. The daemon has its default settings, so the time incl
 baseline creates copies of the same pods, and stops its clock in the same way. The benchmark needs root.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Each version reads a state directory that it has written itself. The two take tu
 of a pair's times. An unmeasured first round creates the bytecode. `saved_state 20 against=COMMIT` names another commit.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measure scheduler speed with 10,000 nodes and 1,000 projects. See `bench.scheduling.scale`."""
 
-from __future__ import annotations
-
 from bench.scheduling.rows import show
 from bench.scheduling.scale import run
 

@@ -4,8 +4,6 @@ The stored workflows are copies of one real workflow's top-level row, and as man
 stored without search keys, as in storage format 6, so the daemon first migrates them.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import AsyncIterator

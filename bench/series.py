@@ -3,8 +3,6 @@
 The baseline is the same loop with a call that has no metrics, and so buffers no point.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

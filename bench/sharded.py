@@ -8,8 +8,6 @@
 ffd's times run from the submission until the artifact is stored, and until the reader's program starts.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

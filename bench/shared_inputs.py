@@ -4,8 +4,6 @@ The baseline is the same task reading a plain path. Each task reads all of its i
 task wrapper, which the baseline does not need. An argument such as 10 divides the sizes by it.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

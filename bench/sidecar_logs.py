@@ -8,8 +8,6 @@ appends each batch to a file.
 The target is that every log is followed while its pod runs, and that no line is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -8,8 +8,6 @@ root, the benchmark starts the test cluster (`tests/support/servers/slurm.py`) a
 then runs the cases of `slurm_start` and `slurm_busy`, unless `scoring_s` is 0.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import statistics

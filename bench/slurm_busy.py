@@ -9,8 +9,6 @@ Each measurement has a new cluster, on which root is the other user. Both sides 
 its default settings.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -7,8 +7,6 @@ Both sides submit four tasks of one GPU with a time limit of two hours, each on 
 until all four run. ffd has its default settings, and may take two polls and one scheduling cycle longer than sbatch.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

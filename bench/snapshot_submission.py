@@ -5,8 +5,6 @@ releases take turns, and one file changes before each submission. `snapshot_subm
 `against=DIR` takes the earlier release from a checkout.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -3,8 +3,6 @@
 The runs have the form of one-line jobs. The repeated sort is the median of three.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from statistics import median

@@ -5,8 +5,6 @@ directory, and one file changes before the second submission. `source_submission
 takes the earlier release from a checkout.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import ExitStack

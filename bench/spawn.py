@@ -4,8 +4,6 @@ The baseline only spawns a process, waits on its pidfd and reaps it. It uses no 
 record. The two measurements alternate, so that background load affects both equally.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import statistics

@@ -7,8 +7,6 @@ daemon. The second is the busy daemon's CPU time during each call, summed over a
 is attributed to the machine.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

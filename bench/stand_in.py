@@ -10,8 +10,6 @@ Run the tasks themselves on the virtual runtime, and give the daemon a `token_ke
     await process.close()
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -3,8 +3,6 @@
 Repeated measurements are reported as medians. Only the ratios are comparable between machines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

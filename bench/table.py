@@ -1,7 +1,5 @@
 """Format and print benchmark results."""
 
-from __future__ import annotations
-
 
 def show(rows: list[tuple[str, str, str]]) -> None:
     """Print (label, value, remark) rows in aligned columns."""

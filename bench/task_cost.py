@@ -4,8 +4,6 @@ The CPU time covers all processes: the client, the engine's servers and workers,
 the empty files and directories that ffd creates in advance while it is idle, at about 0.03 ms per file.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

@@ -16,8 +16,6 @@ it, all processes reconnect together.
 The target for the failover is that the new leader keeps its lease, and that no checkpoint or output is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import gc

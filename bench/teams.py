@@ -6,8 +6,6 @@ machine. The last row repeats the flood with the limit on a team's request rate 
 The target is a p99 during the flood of at most twice the baseline's.
 """
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

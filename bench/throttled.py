@@ -5,8 +5,6 @@ start to finish. The limit is a cgroup quota, as in a container. Without permiss
 stops and continues the process with signals instead.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -4,8 +4,6 @@ The startup baseline only imports the dashboard. The other measurements use a li
 second. Each update changes 10 rows, half of them visible. Meanwhile, 10 key presses per second move the cursor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

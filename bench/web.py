@@ -5,8 +5,6 @@ when the data is on the page. The 50 pages are not 50 tabs, which would starve t
 four real pages make while they stay open are recorded, and 50 clients repeat them with the same timing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import statistics

@@ -3,8 +3,6 @@
 The benchmark is skipped if the data is missing (see `bench.data`).
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import tempfile

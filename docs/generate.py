@@ -4,8 +4,6 @@ Run `python docs/generate.py` to update the pages. With `--check`, the script on
 `tests/test_docs.py` runs that check.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 import sys

@@ -3,8 +3,6 @@
 Run `python docs/picture.py`. It takes about two minutes.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -14,8 +14,6 @@ displays.
 The overview, which is the repository's README.md, is the home page. docs/README.md becomes the page `contents.md`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

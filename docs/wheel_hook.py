@@ -1,7 +1,5 @@
 """A Hatch build hook that puts the manual's pages in the wheel, below `ffd/_manual`, where `ffd docs` reads them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

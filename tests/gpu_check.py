@@ -4,8 +4,6 @@ The check starts a daemon of its own, which uses the GPUs in CUDA_VISIBLE_DEVICE
 Without nvidia-smi, it runs against stand-ins, which need a C compiler.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -8,8 +8,6 @@ There are two more checks. `disturbed-training` runs `e2e/training_scenario.py` 
 and `kubelet-launchers` runs Ray, Open MPI and MPICH on real kubelets (`kubernetes/real_launchers.py`).
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -5,8 +5,6 @@ first try a lazy import or an early return. Otherwise, raise the budget and give
 Lower a budget when its count falls by a fifth.
 """
 
-from __future__ import annotations
-
 import cProfile
 import subprocess
 import sys

@@ -12,8 +12,6 @@ Each page's code blocks are processed in order, in a fresh directory:
 * No run that the page leaves may have a doubt, even if the successful runs are repeated.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Test the choice of ports for the servers that tests start."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 

@@ -1,7 +1,5 @@
 """Inputs that must be refused by name instead of being silently accepted."""
 
-from __future__ import annotations
-
 import os
 from importlib.metadata import EntryPoint
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A stop finds a program's processes, and none of ffd's older helpers, wherever the kernel's PIDs wrap around."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Check the tiers, the effort levels and the waiting functions that the other tests rely on."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the plugin that finishes TLS shutdowns."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

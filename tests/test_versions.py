@@ -1,7 +1,5 @@
 """Versions of ffd are compared as numbers."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from support.e2e.releases import RELEASES

@@ -5,8 +5,6 @@ interface's types are written by the tests that check them, when FFD_GOLDEN is `
 that variable, so a new golden test needs no entry here.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import subprocess

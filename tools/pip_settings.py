@@ -6,8 +6,6 @@
 can contain passwords. In an environment without pip, which uv creates, only uv's own settings apply.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import subprocess

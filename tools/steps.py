@@ -3,8 +3,6 @@
 A result's directory is named after the digest of its inputs, so all checkouts can share the cache, even concurrently.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import inspect

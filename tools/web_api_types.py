@@ -4,8 +4,6 @@ After a change to a response type, run `./dev generate`, and then `./dev lint-we
 tests/web/test_web_api_types.py, like any golden file.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

@@ -9,8 +9,6 @@ that are already there. `against=DIR` compares with such results, seed by seed. 
 a checkout of another release, and run it there with `out`.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ that succeeds, that its user cancels or that still runs at the end is kept whole
 waiting gangs are packed into them, largest first, and the GPUs that this fills are "idle while a waiting gang fits".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Print the results of a busy cluster, beside those of a baseline with the same seeds if there is one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -13,8 +13,6 @@ All figures are assumptions, of the order of the published summaries of Philly, 
 * A node is lost every 50 node-days for about eight hours, and two of 32 nodes are drained each week for four hours.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from itertools import accumulate, count

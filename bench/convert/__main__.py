@@ -1,7 +1,5 @@
 """Convert local clones of the public traces to the benchmarks' input files, and compute the reference results."""
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Read the sources' files, with errors that name the file, and format CSV."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Extract the scenarios of Kueue's performance tests, and the mean run time that Kueue measured for each."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

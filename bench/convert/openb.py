@@ -1,7 +1,5 @@
 """Copy the openb node and pod lists, and extract the results that "Beware of Fragmentation" (ATC '23) published."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.convert.files import csv_rows, csv_text, reading

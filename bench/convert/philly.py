@@ -3,8 +3,6 @@
 The results are mean waits: `pooled` for all jobs on one cluster, and `private` for each tenant on its own partition.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Reduce WfCommons' workflow executions (WfFormat 1.5) to graphs, and compute their reference makespans."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -13,8 +13,6 @@ the small one, so linear cost gives at most 1, and quadratic cost up to 10. A lo
 of others, so it gives 1 if its cost is constant.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Bare operations on SQLite, for the features that store or list something."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The cases of `features` that copy or check users' files, with real tasks."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

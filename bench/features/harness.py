@@ -1,7 +1,5 @@
 """What a case of `features` works with: a daemon, its three kinds of clients, and a meter of CPU time."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """The cases of `features` that write or read logs. `log_reads` measures the reads, and they get bare baselines here."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """The cases of `features` that submit, run and list many tasks or runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

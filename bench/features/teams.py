@@ -1,7 +1,5 @@
 """The cases of `features` in which runs and users depend on each other: tags, triggers and fair share."""
 
-from __future__ import annotations
-
 import anyio
 
 from bench.daemon import document

@@ -4,8 +4,6 @@ Each check yields a line for every difference between two accounts of the same f
 outside the daemon: from the users, the nodes or the event sink.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator

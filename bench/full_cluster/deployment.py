@@ -1,7 +1,5 @@
 """Set up a team's daemon: Postgres, TLS, a token for each project, and quotas that add up to the cluster."""
 
-from __future__ import annotations
-
 import os
 import sys
 import urllib.request

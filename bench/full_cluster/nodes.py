@@ -1,7 +1,5 @@
 """The simulated nodes, which run each replica as an asyncio task and remember what really happened."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -4,8 +4,6 @@ Most only wait and leave an output. A training task calls the daemon through the
 inputs, meets its gang at a barrier, reports points, saves checkpoints, resumes from them and sets its output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """The runtime plugin that connects the daemon to `nodes`, and their messages, which are lines of JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence

@@ -3,8 +3,6 @@
 The variables in `env` tell `programs` what to do. `UNITS` is a task's mean duration, relative to the others.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -6,8 +6,6 @@ has only a loopback interface. It also stops any traffic to other machines. The 
 among the driver's descendants, where their CPU time is counted, and ends them with the driver.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

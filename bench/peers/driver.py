@@ -6,8 +6,6 @@ The script runs the workload once as a warm-up, prints a line and waits for a li
 again and prints the number of tasks and the elapsed seconds. It does not import ffd.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

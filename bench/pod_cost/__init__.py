@@ -15,8 +15,6 @@ in an empty cluster and beside running gangs of 4.
 `ffd=PATH` measures the `ffd` command of another release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

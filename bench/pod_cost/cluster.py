@@ -1,7 +1,5 @@
 """A real control plane with fake nodes, and the counters of what is asked of it."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import re

@@ -1,7 +1,5 @@
 """Three ways to run the same pods: a minimal client, Indexed Jobs and ffd."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Fake nodes whose pods have addresses and stand-ins for their sidecars. They run in a process of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ipaddress

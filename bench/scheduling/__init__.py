@@ -7,8 +7,6 @@
 Each module describes its method. `bench.convert` makes the input files from public traces.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 

@@ -5,8 +5,6 @@ case uses the largest cluster and sets no topology. Each case runs twice: with t
 and with all jobs in one project, so that fair share has no effect. The baseline is the EASY backfilling in `reference`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from statistics import fmean

@@ -3,8 +3,6 @@
 The benchmark measures the makespans of 87 real graphs (WfInstances) on 8 and on 64 slots.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import time

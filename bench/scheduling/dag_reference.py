@@ -10,8 +10,6 @@ Whenever a slot is free, it takes the first ready task in the policy's order. Fo
 Ties go to the task that is listed first. To stay independent, this module must not use any ffd code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush

@@ -3,8 +3,6 @@
 The benchmark uses the FIFO and shortest-job-first (SJF) policies, without backfill.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.scheduling.philly import jobs, reference, replay

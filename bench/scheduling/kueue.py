@@ -7,8 +7,6 @@ The results do not show which system is faster. Kueue's numbers include API serv
 benchmark counts only the CPU time of the scheduling loop, including runtime reports, on a virtual clock.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ store or runtime: a launched gang starts in the next step and runs until the ben
 time, which approximates the elapsed time on a dedicated core.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ The default trace runs with ten seeds and the others with three. Set FFD_BENCH_A
 The benchmarks are skipped if the traces are missing (see FFD_BENCH_DATA).
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import os

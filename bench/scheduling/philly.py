@@ -7,8 +7,6 @@ replicas of up to 8 GPUs. Each job declares its exact duration as `timeout.run`.
 The trace is not in the repository. See `bench.convert`.
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import json

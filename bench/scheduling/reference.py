@@ -4,8 +4,6 @@
 To stay independent, this module must not use any ffd code.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from heapq import heappop, heappush
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Each of 1,000 projects runs one gang on a full cluster, and has ten lanes of pen
 searches that the review requests, which have their own rate limit.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Build and print the result rows of the scheduler benchmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 Row = tuple[str, str, str, str]  # (label, target, measured value, result)

@@ -5,8 +5,6 @@ projects, in 20 classes (4 sizes x 5 durations). In each timed step, one gang of
 admitted. The time includes processing the finished gang's exit reports.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

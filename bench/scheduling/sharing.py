@@ -5,8 +5,6 @@ is the better of the reference FIFO and backfill results, since both use submiss
 A job's wait is its end time minus its submission time and duration, so it includes time lost to preemption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.scheduling.philly import jobs, reference, replay

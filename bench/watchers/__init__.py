@@ -15,8 +15,6 @@ so it gets a tenth of them, and its cost is multiplied by ten. A pause is the CP
 loop, and a hold is that of one request or other task within it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ Each person can read one of the 30 projects, so few of them can share an answer.
 answers, and its `ffd run` asks five times as often.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import sys

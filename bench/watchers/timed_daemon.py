@@ -3,8 +3,6 @@
 An iteration (`pause`) runs all callbacks that are ready. A callback (`hold`) is one task's work between two waits.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from asyncio import BaseEventLoop, Handle

@@ -1,7 +1,5 @@
 """The runs that keep 400 nodes full: about 600 run, and 1,400 wait for quota or for room."""
 
-from __future__ import annotations
-
 import random
 
 from bench.daemon import document

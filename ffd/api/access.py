@@ -5,8 +5,6 @@ A caller can see only the workflows in its own projects. Other workflows appear 
 caller's role in a project and audits changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256

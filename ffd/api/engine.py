@@ -8,8 +8,6 @@ serve the request now, e.g. because it is overloaded or is not the leader. On a 
 leader's address.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple, Protocol

@@ -5,8 +5,6 @@ without bound or silently dropped. In addition, HTTP/2 flow control allows at mo
 direction.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any

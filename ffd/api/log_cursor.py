@@ -16,8 +16,6 @@ Clients treat the cursor as opaque. It contains no spaces, and it fits in an HTT
 partly delivered.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator

@@ -15,8 +15,6 @@ which their attempts started, and then by rank.
 A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
 
-from __future__ import annotations
-
 import codecs
 from collections import deque
 from collections.abc import AsyncIterator

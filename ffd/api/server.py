@@ -3,8 +3,6 @@
 An `ApiServer` runs on the event loop that started it and has no global state, so tests can run several at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -38,7 +36,7 @@ from ffd.plugins.ports import Auth, Capabilities
 
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
-    from ffd.api.operations import schedules
+    from ffd.api.operations.schedules import Schedules as ScheduleOperations
 
 # Used when the runtime's capabilities are not given.
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True, delivers_secrets=True)
@@ -173,7 +171,7 @@ class ApiServer:
         return HttpServer(self._server_context, bound, self._allowed_hosts)
 
     @property
-    def schedules(self) -> schedules.Schedules:
+    def schedules(self) -> ScheduleOperations:
         return self._server_context.schedules
 
     @property

@@ -5,8 +5,6 @@ users, adds the roles from `ffd role grant`, applies the rate limits, and checks
 stream is open, `stream` or `exec_stream` repeats these checks, except for the rate limits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence

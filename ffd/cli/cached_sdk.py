@@ -3,8 +3,6 @@
 Each version is in `~/.cache/ffd/sdk-<content digest>`. The user may delete it between commands.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

@@ -3,8 +3,6 @@
 For example, `ffd run -- make | head` exits with 1 if `make` fails, and `ffd cancel a b | head -1` cancels both runs.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Complete the names of runs and files in a shell. Every Tab imports this module, so slow imports are in functions."""
 
-from __future__ import annotations
-
 import io
 import os
 from contextlib import redirect_stderr

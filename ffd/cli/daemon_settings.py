@@ -1,7 +1,5 @@
 """Combine the daemon's settings file with command-line flags, defaults and saved Slurm settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

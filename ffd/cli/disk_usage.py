@@ -1,7 +1,5 @@
 """Fetch the disk usage of runs, for commands in which it is optional information."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.errors import Refusal

@@ -3,8 +3,6 @@
 Scripts depend on these codes, so their values must not change.
 """
 
-from __future__ import annotations
-
 from ffd.cli import hints
 from ffd.cli.session import Session
 from ffd.errors import FfdError, PluginError, Refusal, WrongSettings

@@ -4,8 +4,6 @@ The daemon does not know how it was reached. After `ffd --project lab why train`
 another project's run, so the CLI prints `ffd --project lab retry train.1`.
 """
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -4,8 +4,6 @@ Commands are imported lazily. Avoid heavy imports in this module, because they s
 `ffd --help`.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib

@@ -6,8 +6,6 @@ and width. Machine-readable formats include every field, even if it has its defa
 For status messages on stderr, see `ffd.display.terminal`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple

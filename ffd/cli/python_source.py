@@ -4,8 +4,6 @@ The user's file runs in a separate process, with the Python of the active virtua
 therefore import packages that ffd's own environment lacks.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Parse references (REF arguments) such as `train.3/eval[2]`, and fetch the task or task instance that they name."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 A `Period` says which runtime, with which directory, ran a range of workflows (`plugins.support.runtime_history`).
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, NamedTuple
 

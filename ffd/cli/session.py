@@ -11,8 +11,6 @@ A command passes an async function, `work`, to one of four methods. They differ 
     browse   reads the saved state until a daemon starts
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

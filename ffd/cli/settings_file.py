@@ -1,7 +1,5 @@
 """Read the daemon's settings file, which --config or FFD_CONFIG names."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd._portable.user_files import CONFIG_BYTES, read_limited

@@ -3,8 +3,6 @@
 The validation itself is implemented in `ffd.compiler`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

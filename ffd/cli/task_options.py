@@ -1,7 +1,5 @@
 """The resource, image and code options that `ffd shell`, `ffd run` and `ffd submit` share."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse and format points in time for the command line."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import click

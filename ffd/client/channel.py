@@ -9,8 +9,6 @@
 All of the client's uses of grpclib's and h2's internals belong here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The other methods are defined in mixins in the other modules of this package.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """The `Client` methods for inspecting and managing the cluster and the daemon."""
 
-from __future__ import annotations
-
 import builtins
 import secrets
 from collections.abc import Mapping, Sequence

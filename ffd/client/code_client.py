@@ -1,7 +1,5 @@
 """The client's method for sending a workflow's code. `ffd.sdk.snapshots.upload` describes the steps."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ All transport errors are translated into the exceptions in `ffd.errors`.
     exchange    streams in both directions, as for `ffd exec`
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

@@ -1,7 +1,5 @@
 """The `Client` method for comparing two runs."""
 
-from __future__ import annotations
-
 from ffd.client.connection import Connection
 from ffd.proto.ffd.v1 import diff_pb2 as pb
 from ffd.proto.ffd.v1.diff_grpc import DiffsStub

@@ -1,7 +1,5 @@
 """Run commands in tasks, connect to them and read their files, for `ffd exec`, `ffd port-forward` and `ffd cp`."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The `Client` methods for event export."""
 
-from __future__ import annotations
-
 from ffd.client.connection import Connection
 from ffd.proto.ffd.v1 import export_pb2 as pb
 from ffd.proto.ffd.v1.export_grpc import ExportStub

@@ -1,7 +1,5 @@
 """The `Client` methods that read and follow events and logs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 
 from ffd.client.connection import Connection

@@ -1,7 +1,5 @@
 """The `Client.live` method, which subscribes to automatically updating lists for dashboards."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 
 import msgspec

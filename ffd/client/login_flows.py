@@ -3,8 +3,6 @@
 Both use PKCE (RFC 7636), block until the user has answered, and return a `Login` for the caller to save.
 """
 
-from __future__ import annotations
-
 import hashlib
 import queue
 import secrets

@@ -1,7 +1,5 @@
 """The `Client` method for notices."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.client.connection import Connection

@@ -1,7 +1,5 @@
 """Recognize the gRPC errors that come from a proxy, so that they do not blame the daemon."""
 
-from __future__ import annotations
-
 import re
 
 from grpclib.const import Status

@@ -1,7 +1,5 @@
 """The `Client` methods for roles and the audit log."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import AsyncIterator
 

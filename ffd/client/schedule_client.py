@@ -1,7 +1,5 @@
 """The `Client` methods for schedules."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any

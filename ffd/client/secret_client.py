@@ -1,7 +1,5 @@
 """The `Client` methods for stored secrets."""
 
-from __future__ import annotations
-
 import builtins
 
 from ffd._portable.versions import is_older

@@ -1,7 +1,5 @@
 """The `Client` method for metric series."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

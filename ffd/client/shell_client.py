@@ -3,8 +3,6 @@
 `idle` is how long the shell may stay unused. A *trial* is a shell that runs one command, as in `ffd shell -- COMMAND`.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.client.client import Client, submit_result

@@ -1,7 +1,5 @@
 """The `Client` method for reading the stacks of a running task."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.client.connection import Connection

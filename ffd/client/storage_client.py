@@ -1,7 +1,5 @@
 """The `Client` methods for a project's use of space and its cached results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.client.cluster_client import new_key

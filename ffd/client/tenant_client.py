@@ -1,7 +1,5 @@
 """The `Client` methods for tenants, quotas and fair shares."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The `Client` methods for users."""
 
-from __future__ import annotations
-
 from ffd.client.connection import Connection
 from ffd.proto.ffd.v1 import users_pb2 as pb
 from ffd.proto.ffd.v1.users_grpc import UsersStub

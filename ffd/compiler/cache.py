@@ -5,8 +5,6 @@ uses `run.id` or depends on an uncached task, which runs every time. It also war
 of a Python function, so that another value would reuse the same result.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping, Sequence
 

@@ -4,8 +4,6 @@ A workflow has one snapshot, which the main file defines and the tasks of all it
 file may have `code` so that it also runs on its own, but including it never causes more files to be sent.
 """
 
-from __future__ import annotations
-
 import posixpath
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ only the errors. A `Path` locates a value in the file, as in `("tasks", "train",
 fields as written, with `UNSET` for an omitted field. The *main file* is the submitted one, not a sub-workflow's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A topological sort (Kahn's algorithm) removes every task that could run. Each re
 remaining task, so following those dependencies always leads to a cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.compiler.diagnostics import Diagnostics, Path

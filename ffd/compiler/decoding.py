@@ -4,8 +4,6 @@ Valid input is converted in a single pass. Invalid input is walked again to find
 invalid enum value. Later passes check how the values relate to each other.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Merge `defaults` into each task before the tasks are validated. `ffd._portable.task_fields` has the rule."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd._portable.task_fields import merge_fields

@@ -7,8 +7,6 @@ A `Fault` is an error or a warning, and `Diagnostics` collects them. A *certain 
 do what it says. It is collected as a warning, and `refuse_mistakes` turns it into an error for a new submission.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol

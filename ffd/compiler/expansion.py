@@ -5,8 +5,6 @@ YAML aliases, `defaults`, `storage` and sub-workflows all copy parts of a file. 
 copy, and stops at the first limit that is exceeded. `subworkflows.counting` does this for sub-workflows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Literal

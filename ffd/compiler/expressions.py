@@ -6,8 +6,6 @@ A `Site` is one expression with its position in the file, as `interpolation` has
 compiled expression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Read the docstrings of the fields in `raw.py`, for the JSON Schema and for `docs/reference/document.md`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from functools import cache

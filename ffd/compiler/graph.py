@@ -6,8 +6,6 @@ groups, each layer of the graph is summarized on one line.
 Task names have been validated, so they contain no control characters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Each node takes one line. Edges run from top to bottom in columns, called lanes, to the left of the labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 NODE = "\N{BLACK CIRCLE}"

@@ -3,8 +3,6 @@
 Each expression is recorded as a `Site`. `expressions.py` type-checks them later, when all names are known.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

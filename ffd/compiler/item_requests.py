@@ -6,8 +6,6 @@
 Here `Task.request_fields` gets the templates for `gpus` and `memory`. `core.spec_rules.item_requests` evaluates them.
 """
 
-from __future__ import annotations
-
 from msgspec import UNSET
 from msgspec.structs import replace
 

@@ -7,8 +7,6 @@ Here `deploy` is always skipped. The author probably meant `needs: {train: succe
 conditions are defined in `ffd.core.workflow.outcomes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from ffd.compiler.diagnostics import Diagnostics, Path

@@ -7,8 +7,6 @@
 Both fields are packed into `env` (see `core.packed_env`). The daemon never matches the pattern.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from functools import lru_cache

@@ -4,8 +4,6 @@ A declaration is either a default value (the *short form*, `lr: 0.1`) or a map (
 `Given` holds the submitted values, which `core.spec_rules.param_values` validates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

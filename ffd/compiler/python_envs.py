@@ -11,8 +11,6 @@ The task wrapper acts on both (see `ffd._runner.python_env.setup`). Between `rea
 `train` carries the request itself, so that the tasks of all sub-workflows can share one resolver.
 """
 
-from __future__ import annotations
-
 import itertools
 import posixpath
 import re

@@ -9,8 +9,6 @@ Each field needs one (`field_docs.py`). It is Markdown, with links relative to t
 An omitted field is UNSET. Null is not a substitute for omitting a field, so an empty `needs:` is an error.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -4,8 +4,6 @@
 with equal settings share one struct instance to save memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Literal

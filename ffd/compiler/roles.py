@@ -13,8 +13,6 @@ written: in the role, in the task or in `defaults`.
 The *lead* is the first role that is not a service. A *part* is one role, compiled as a task.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The compiled task has sbatch's arguments in `argv`. It inherits the environment,
 user. It requests only a slot on the node `sbatch`, which stands for Slurm's queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 The schema omits unsupported fields. It may accept a file that the validator rejects, but never the reverse.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

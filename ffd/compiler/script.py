@@ -6,8 +6,6 @@ such as `${FFD_EXPR_0}`, and is part of the cache key. `core.spec_rules.script_v
 when an attempt starts.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@
 Inputs are packed into `env` (see `core.packed_env`), and unpacked at launch (see `core.workflow.files.staging`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

@@ -11,8 +11,6 @@ required parameter has no value, as in `ffd lint`, the expression is only type-c
 than `params`, which this pass leaves as they are (see `item_requests.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 from typing import Any

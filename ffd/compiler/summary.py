@@ -1,7 +1,5 @@
 """Compute workflow statistics, such as task and GPU counts, for `ffd explain` and `ffd graph`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.expr import ExprError, Scope, compile_expr, evaluate

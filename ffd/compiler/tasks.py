@@ -9,8 +9,6 @@ the message at a field's key instead of its value. A *site* is an expression wit
 the sites of the whole file, and those of the current task start at the index `first_site`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import partial

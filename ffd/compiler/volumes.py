@@ -9,8 +9,6 @@ A scratch volume cannot be inside a claim's mount, so every path below one of `T
 The API checks the permission to use each claim when the workflow is submitted.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -10,8 +10,6 @@ The core does no I/O, so the daemon fills in the fields that need it, such as th
 digests of files. `Workflow` is the stored row of a run, in `core.model`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

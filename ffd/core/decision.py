@@ -1,7 +1,5 @@
 """The result of `core.step.step`, which tells the daemon which changes to store and which actions to take."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.commands import Answer

@@ -7,8 +7,6 @@ identifies its target and is idempotent, so the daemon can safely repeat it afte
 `BatchWaiting`. `Capabilities.x` in a comment names the feature that a runtime needs for that field.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Literal

@@ -7,8 +7,6 @@ included, because they have already been truncated.
 what each event means.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

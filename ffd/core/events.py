@@ -11,8 +11,6 @@ applying the event. Its default is the earlier rule, so that an old log still re
 `Workflow`, `Task`, `Item` and `Attempt` are the stored rows in `core.model`. A *format* is a storage format's number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, Literal, get_args

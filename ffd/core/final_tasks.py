@@ -1,7 +1,5 @@
 """Find a run's last tasks, whose outputs ffd shows and compares if the workflow declares no top-level `outputs`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 

@@ -8,8 +8,6 @@ Most checks recompute a counter or an index from the rows, and compare the two. 
 so they excuse what `DeferredWork` still lists. For example, `finalize_from` is the (task, item) that an abort reached.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -7,8 +7,6 @@ A compiled task names each secret by a *reference* of the form SECRET/FIELD, suc
 above, the reference is `@submitter/HF_TOKEN`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

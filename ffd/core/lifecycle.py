@@ -10,8 +10,6 @@ items. A *spare worker* is an item that a work queue no longer needs.
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ dropped silently. The `[limits]` settings in `host.config.limits` extend this st
 those for the inbox, connections and log files.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -4,8 +4,6 @@ The points in a numbered TensorBoard directory are reported twice, as `PPO_1/rew
 redundant unless another directory, such as `PPO_2`, also feeds `reward`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING

@@ -14,8 +14,6 @@ comment is the number of a storage format.
 Fields that end in `_at_ms` are timestamps in milliseconds since the Unix epoch. They are never used for ordering.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 Amounts that end in `_millis` are thousandths of a GPU, or of a CPU where `OverviewPage.resource` says so.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from ffd.core.pages import GpuPhases, Page, UseValues, WorkflowPage

@@ -18,8 +18,6 @@ A value `V` of `env` is a `spec.Text` in a task, and a `str` once it has been ev
 Do not add a key. A new field goes at the end of `spec.Task`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal
 

@@ -4,8 +4,6 @@ These types are called pages, which has nothing to do with pagination. `views` b
 and the API, the CLI and the dashboard all display the same objects.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from ffd.core.model import Cause

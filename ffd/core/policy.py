@@ -3,8 +3,6 @@
 Quotas and weights are not part of the policy because they can change while the daemon runs. They are in `core.quota`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

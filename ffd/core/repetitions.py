@@ -3,8 +3,6 @@
 Such a variable is a *repetition*, and the values of a trial's other variables are its *setting*.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ and a report never causes an error that stops its sender. `at_ms` is the time of
 Some reports come from the daemon's own checks, or only trigger a step (`Poke`). `AnyReport` lists them all.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

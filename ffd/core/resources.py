@@ -9,8 +9,6 @@
 * `pods` counts replicas, and `workflows` counts unfinished workflows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final

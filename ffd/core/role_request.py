@@ -13,8 +13,6 @@ Functions about one replica, such as `NodeCapacity.fit_count`, must get the requ
 A `RoleRequest` is derived from `Gang.roles` and is never stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import groupby

@@ -8,8 +8,6 @@ Code that reads or changes programs then needs no rules of its own for roles:
 A task without roles is its own only role. The task of a role has the name and all other settings of the whole task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

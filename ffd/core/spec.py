@@ -10,8 +10,6 @@ Start at `Spec`, near the end, and at its `Task`; the other structs are their fi
 metrics and Python environment have no fields, and are entries of `Task.env` (see `packed_env`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import Enum, auto

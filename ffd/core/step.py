@@ -9,8 +9,6 @@ order, and processes all follow-up events after each one. It then runs the sched
 batches across several steps. `step` performs no I/O (design rule 2).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

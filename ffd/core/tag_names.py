@@ -1,7 +1,5 @@
 """Decide which words can be a run's tag, as in `lm@prod`."""
 
-from __future__ import annotations
-
 import re
 from typing import get_args
 

@@ -3,8 +3,6 @@
 The CLI loads this module at startup, so it must stay cheap to import.
 """
 
-from __future__ import annotations
-
 import signal
 import unicodedata
 from collections.abc import Iterable

@@ -15,8 +15,6 @@
 Event subscriptions run in the tasks of their API calls. `bootstrap` creates the plugins and handles signals.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -20,8 +20,6 @@ A *mark* is the start of a digest that is in use, and a *manifest* is a blob tha
 Nothing is collected if another database (*store*) uses the same blob store, because its references are unknown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Iterable, Iterator
 from itertools import chain, islice

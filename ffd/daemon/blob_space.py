@@ -1,7 +1,5 @@
 """Watch the free space of the blob store, so that a full one appears in the log and in the daemon's status."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

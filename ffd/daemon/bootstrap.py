@@ -6,8 +6,6 @@
 * `check` and `copy` work on stores, for `ffd fsck` and `ffd store copy`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

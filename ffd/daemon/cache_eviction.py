@@ -11,8 +11,6 @@ For example, a project with a quota of 100 GB has 20 GB in stored workflows, and
 refused upload, the next collection evicts the oldest 40 GB.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The daemon reads clocks and random numbers only through `Clock` and `Entropy`, s
 substitute deterministic implementations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

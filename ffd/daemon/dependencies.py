@@ -3,8 +3,6 @@
 `bootstrap` creates the production dependencies. Tests and the simulation supply their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal

@@ -4,8 +4,6 @@ Every long-lived task runs inside `run_guarded`. An exception is never swallowed
 the leader term or stops the daemon. Cancellation and simulated crashes are not caught.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any

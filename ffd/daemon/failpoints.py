@@ -4,8 +4,6 @@ Failpoints do nothing in production. Each daemon has its own `Failpoints` instan
 be controlled separately. A test checks that `NAMES` lists exactly the failpoints in use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 NAMES = (

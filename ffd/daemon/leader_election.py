@@ -13,8 +13,6 @@ they may start is the *effect window*. A `LeaseGuard` tells the term's component
 outlives the terms, and finds the input that keeps crashing the core among its `suspects`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A term recovers the state, builds a `RunningTerm` from it, and then runs its com
 when the lease is lost, a component fails or the daemon stops. `leader_election` starts each term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

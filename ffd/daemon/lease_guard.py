@@ -8,8 +8,6 @@ docs/invariants.md).
 `LeaseRequests` makes the calls to the store by which a process acquires or renews the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

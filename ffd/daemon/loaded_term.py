@@ -6,8 +6,6 @@ Request handlers reach the components as attributes of `term`. They mainly use `
 `reads` to query workflows, `names` to resolve references, and `commits` to wait until a change is durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING

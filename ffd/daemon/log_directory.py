@@ -1,7 +1,5 @@
 """Watch the log directory, so that a full or hung one appears in the log and in the daemon's status."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Awaitable, Callable

@@ -13,8 +13,6 @@ A *manifest* lists the chunks of a large file or directory. A *direct* upload go
 Its *grant* (`write_path.blob_grants`) counts against the project's quota, `blobs.project_bytes`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

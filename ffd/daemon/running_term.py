@@ -6,8 +6,6 @@
 `close`. After each durable commit, `_dispatch` starts the effects and informs the other components.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

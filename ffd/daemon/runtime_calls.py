@@ -1,7 +1,5 @@
 """Forward API requests to the optional features of the leader's runtime."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from ffd.core.model import AttemptId

@@ -10,8 +10,6 @@ A daemon loads all in advance. Later, an import would block the event loop, and 
 or because pip is replacing the package. When you defer an import, add its module here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

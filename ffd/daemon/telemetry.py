@@ -4,8 +4,6 @@ Each daemon has its own metrics registry. Counters are incremented per batch ins
 computed at scrape time. Labels never contain workflow, project or user names (invariant S23).
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

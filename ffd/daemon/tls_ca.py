@@ -4,8 +4,6 @@ The file can change while the daemon runs, for example when a self-signed certif
 file's current contents at launch.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

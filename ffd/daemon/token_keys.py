@@ -11,8 +11,6 @@ line. Remove the old key once all tasks that started under it have ended. Keys a
 event log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

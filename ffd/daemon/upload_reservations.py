@@ -12,8 +12,6 @@ upload wait, but never refuses it. Reservations are kept only in memory.
 `ffd._runner.artifacts.room` is the task's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Describe the runs that a workflow waits for (`after`), and those that its inputs came from."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

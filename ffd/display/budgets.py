@@ -1,7 +1,5 @@
 """Describe a budget of GPU-hours for the quota tables and drain previews."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.core.text import utc_text

@@ -1,7 +1,5 @@
 """Describe a run after a command has changed it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

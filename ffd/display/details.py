@@ -4,8 +4,6 @@ Details are ordered (label, value) pairs, with empty values omitted. Callers mus
 values before printing them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 A compiled task stores some fields, such as `inherit_env`, as entries of its `env` (see `core.packed_env`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.display import terminal

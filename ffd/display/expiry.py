@@ -1,7 +1,5 @@
 """Describe when a finished workflow is deleted, and how to keep it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.display import terminal

@@ -3,8 +3,6 @@
 Callers must escape control characters in the results before printing them.
 """
 
-from __future__ import annotations
-
 import re
 
 from ffd.core.pages import AnswerPage, Explain

@@ -7,8 +7,6 @@ Callers must escape control characters in the results before printing them. The 
 which return text that is already escaped.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Shorten the text form of a large gang's events, which would otherwise have two lines for each replica."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING

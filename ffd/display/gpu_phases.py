@@ -1,7 +1,5 @@
 """Format the numbers of running, starting, stopping and reserved GPUs."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

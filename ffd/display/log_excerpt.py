@@ -1,7 +1,5 @@
 """Format the last lines of a log for a summary, such as the answer of `ffd why`."""
 
-from __future__ import annotations
-
 import re
 
 from ffd.core.text import TERMINAL_STYLE

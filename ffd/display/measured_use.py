@@ -1,7 +1,5 @@
 """Format a task's measured GPU, CPU and memory use beside its request. A missing value is never shown as a number."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Format the output of `ffd notify`: a user's *wishes* for mail or Slack notices, and the latest delivery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

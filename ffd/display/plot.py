@@ -14,8 +14,6 @@ available, each curve is drawn with its own symbol instead. A `!` above the char
 Callers name the series with `labelled`, may select some with `best`, and draw one metric with `chart`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple

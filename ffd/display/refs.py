@@ -6,8 +6,6 @@ The daemon resolves `REF`, which can be `name.N`, `name`, `@latest`, an ID or a 
 types are in `ffd.cli.refs`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Format a run's results and final outputs for a terminal."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Render the comparison of two runs, for `ffd diff` and the dashboard."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING

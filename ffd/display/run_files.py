@@ -1,7 +1,5 @@
 """Format the location and size of a run's files."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.display import terminal

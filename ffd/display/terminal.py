@@ -4,8 +4,6 @@ To prevent escape sequence injection, commands must pass untrusted text (names, 
 `cell`. This module must not import third-party packages.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

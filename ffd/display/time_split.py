@@ -4,8 +4,6 @@
 checkpoint, so it may or may not be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Show a user's display name beside their name."""
 
-from __future__ import annotations
-
 
 def user_label(name: str, display_name: str) -> str:
     """Format a user as `sso:7f3a ("Ana Lima")`.

@@ -8,8 +8,6 @@ tasks.
 is the state that is shown for the task.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 The SDK and the process supervisor cannot import this module, because they run without the rest of ffd.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ ffd never uses these threads. They busy-wait as they start, and exceed the proce
 reads its variable when it is loaded, so the variable is set only during that import, and tasks do not inherit it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader

@@ -5,8 +5,6 @@ D /tmp 1777 root root -          deletes everything at boot
 x /var/tmp/ffd-*                 exempts these directories from the first rule
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read the free space of a file system, and decide whether it is low."""
 
-from __future__ import annotations
-
 import shutil
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """How this copy of ffd was installed: with pip or as one executable, and with or without the compiled core."""
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES

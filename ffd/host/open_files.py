@@ -1,7 +1,5 @@
 """Raise the daemon's limit on open files, without raising that of the tasks that it starts."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import suppress
 

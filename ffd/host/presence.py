@@ -3,8 +3,6 @@
 `Path.exists` returns False after any error, such as a denied permission or a failed network file system.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -3,8 +3,6 @@
 `ffd sdk --copy` and the local runtime write them to a directory. The Kubernetes runtime mounts them into pods.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import io

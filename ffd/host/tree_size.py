@@ -1,7 +1,5 @@
 """Measure the disk space of directory trees, as `du` does, within a time limit."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A task's *inheritance* is one of three levels: only `BASIC_VARIABLES`, also `LIS
 `inheritable` returns.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

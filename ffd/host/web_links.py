@@ -1,7 +1,5 @@
 """Build the URLs of the web interface's pages."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 

@@ -13,8 +13,6 @@ connection, and calls it from one task:
 `ffd.testing.conformance.sink` tests an implementation.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 

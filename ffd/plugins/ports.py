@@ -16,8 +16,7 @@ To give a plugin its own settings, register a `msgspec.Struct` under the plugin'
 in `ffd.errors`. See docs/how-to/plugins.md for a complete example.
 """
 
-from __future__ import annotations
-
+import builtins
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -622,7 +621,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def list(self) -> list[Found]:
+    async def list(self) -> builtins.list[Found]:
         """Return all live replicas in sorted order, and start monitoring them.
 
         After this call, `watch` must report their exits. It must also report replicas that exited while no daemon was

@@ -4,9 +4,8 @@ A plugin is a class registered in the entry point group `ffd.store`, `ffd.runtim
 constructor arguments are injected by parameter name.
 """
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format
 from collections.abc import Mapping
 from typing import Any
 
@@ -47,7 +46,8 @@ def make(kind: str, name: str, offered: Mapping[str, Any]) -> Any:
     declares. Raises WrongSettings if the constructor requires an argument that is not offered.
     """
     plugin = find(kind, name)
-    parameters = inspect.signature(plugin).parameters.values()
+    # An annotation may name something that is imported only for type checkers, so it must not be evaluated.
+    parameters = inspect.signature(plugin, annotation_format=Format.STRING).parameters.values()
     arguments = {}
     for parameter in parameters:
         if parameter.name in offered:

@@ -8,8 +8,6 @@
 Nothing is buffered without a limit: a write waits until the other side reads.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 

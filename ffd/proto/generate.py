@@ -7,8 +7,6 @@ Use exactly the pinned version of grpcio-tools. Generated code works with newer 
 ones, so raise the lower bound of protobuf together with it.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 This module also re-exports the functions in `ffd._portable.contexts` that find the default address and state directory.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

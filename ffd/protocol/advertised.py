@@ -1,7 +1,5 @@
 """Choose and validate the address that a daemon *advertises*, which is where its tasks and clients connect to it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd._portable.addresses import canonical_address

@@ -7,8 +7,6 @@ the struct and the message may have different defaults.
 The field mapping is derived on first use. It raises `TypeError` if a field exists on only one side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from types import NoneType

@@ -1,7 +1,5 @@
 """The data types of a comparison of two runs, as `ffd diff` prints it."""
 
-from __future__ import annotations
-
 import msgspec
 
 __all__ = ["ComparedRun", "Difference", "RunDiff", "Unknown"]

@@ -1,7 +1,5 @@
 """The location and size of the files that ffd keeps for runs."""
 
-from __future__ import annotations
-
 import msgspec
 
 __all__ = ["DiskUsage", "KeptOnClaim", "RunFiles"]

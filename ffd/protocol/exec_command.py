@@ -1,7 +1,5 @@
 """The rules for a command that runs inside a task. A client checks them too if it must first wait for the task."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.errors import Refusal

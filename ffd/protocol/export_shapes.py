@@ -1,7 +1,5 @@
 """The API types of event export."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ With the gang roles `trainer` (2 replicas) and `rollout` (4), `--role rollout --
 A *gang role* is a group of a task's replicas that run the same program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -12,8 +12,6 @@ Heartbeats also keep a proxy from noticing that their receiver is dead, so each 
 Either side sends with a `Sender`, and watches the other with `on_silence`. The client reads through a `Receiver`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress

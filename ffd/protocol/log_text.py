@@ -4,8 +4,6 @@ A progress bar redraws its line after each carriage return. Each version of a li
 at every state on its own, without its colors, so it finds a warning that a bar has overwritten.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The data types of `ffd nodes --failures`."""
 
-from __future__ import annotations
-
 import msgspec
 
 __all__ = ["AwaitedNode", "NodeFailureReport", "NodeFailures"]

@@ -4,8 +4,6 @@ Any code that serves a request can add one. The server sends them percent-encode
 header `HEADER` of an HTTP response, and in the metadata of a unary gRPC call.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from urllib.parse import quote, unquote
 

@@ -1,7 +1,5 @@
 """The API types of notices, which tell users about their runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

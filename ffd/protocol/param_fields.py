@@ -1,7 +1,5 @@
 """Describe parameters for the dashboards' forms, which show and send each value as the text that `-p` takes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Over gRPC, an error is sent as an `ErrorDetail` inside `google.rpc.Status` (see 
 it back to an exception. Over HTTP, an error is sent as an RFC 9457 JSON object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The result of deleting a run."""
 
-from __future__ import annotations
-
 import msgspec
 
 __all__ = ["FileRemoval", "Removal"]

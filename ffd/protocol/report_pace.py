@@ -1,7 +1,5 @@
 """The daemon's response to a progress report."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The types that the API uses for roles, users and the audit log."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.pages import WorkflowPage

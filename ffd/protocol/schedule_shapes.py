@@ -1,7 +1,5 @@
 """The API's types for schedules. `SchedulePage` is also the stored form, so add new fields with defaults."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The types that the API uses for stored secrets. None of them holds a value."""
 
-from __future__ import annotations
-
 import msgspec
 
 __all__ = ["KeyRotation", "SecretList", "SecretPage"]

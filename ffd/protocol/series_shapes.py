@@ -1,7 +1,5 @@
 """The API types of metric series, which are the points that tasks report with `ffd.progress`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 The client imports this module, so keep its imports lightweight.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

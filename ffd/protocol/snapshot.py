@@ -4,8 +4,6 @@ Each chunk is a MessagePack-encoded `Rows` object with a subset of the rows. The
 imports lightweight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """The API types of `ffd stack`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta

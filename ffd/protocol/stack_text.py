@@ -14,8 +14,6 @@ important part comes last, where it stays on the screen and in the log's tail:
     Rank 2 differs from 3 others: train.py:14 in load
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 

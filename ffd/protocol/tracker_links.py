@@ -10,8 +10,6 @@ The libraries print these lines, with or without colors and emoji:
 The search reads only the start and the end of each log, with the caller's permissions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice

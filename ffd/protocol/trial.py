@@ -9,8 +9,6 @@ A lease ends the shell even if the client cannot cancel it. The lease is a file:
     WATCH_LEASE      runs in the shell's task, removes the file every `LEASE_S`, and ends the task if it was missing
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 LEASE_S = 30

@@ -3,8 +3,6 @@
 Each item is a *worker*, which asks the daemon for its next value.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -4,8 +4,6 @@ grpclib writes each HTTP/2 frame separately, and a response has three frames. Wi
 calls and the peer's wakeups would cost more than the calls themselves. Both the client and the server use this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

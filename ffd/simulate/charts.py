@@ -5,8 +5,6 @@ The charts need no scripts, because tooltips are <title> elements. Every string 
 mode.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from html import escape

@@ -4,8 +4,6 @@ As with workflow files, each error shows its position, a caret and a hint. The f
 listed and later ones are only counted. Reading stops after `MAX_COUNTED_ERRORS` errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.compiler import Fault, clean, render

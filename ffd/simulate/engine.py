@@ -16,8 +16,6 @@ therefore use neither randomness nor real time. By default it checks no invarian
 `record` module collects statistics from the events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any

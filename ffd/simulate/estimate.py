@@ -11,8 +11,6 @@ An attempt that has already outlasted its estimate is assumed to be half done. T
 were used.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 No other module in this package opens input files. Every error names the file.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import re

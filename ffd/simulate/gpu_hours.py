@@ -11,8 +11,6 @@ The lost hours come from the recorder, so they equal the report's LOST HOURS. Th
 with `checkpoint` as kept if the task reports no saves, but a simulation knows what was saved.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import Node
 from ffd.core.pages import ClusterUsage
 from ffd.core.quota.accounting import FAILED, FIRST_CAUSE, PREEMPTED, USED, sum_of

@@ -9,8 +9,6 @@ A large simulation holds gigabytes of small, long-lived objects. Usage:
 Do not use this module in a daemon, because it can pause the process.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import mmap

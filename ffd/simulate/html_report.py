@@ -4,8 +4,6 @@ The report has tables and charts, supports light and dark mode, and contains no 
 a content security policy blocks external resources, so the file is safe to serve from any site.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any

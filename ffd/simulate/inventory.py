@@ -8,8 +8,6 @@
 Nodes and topology domains are numbered within their group, e.g. `h100-0000` and `h100-rack-000`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated

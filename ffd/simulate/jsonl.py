@@ -15,8 +15,6 @@ Each line is validated like a workflow file, except that `run` is optional and t
 All errors are reported together, each with its line and column.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable
 from typing import Any

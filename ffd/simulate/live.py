@@ -4,8 +4,6 @@ A snapshot contains the daemon's stored rows. The simulator loads them and runs 
 It then applies the changes as ordinary commands and reports in the first step. The real daemon is not affected.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

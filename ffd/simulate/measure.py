@@ -1,7 +1,5 @@
 """Distributions and time series that collect a simulation's statistics in bounded memory."""
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 

@@ -5,8 +5,6 @@ node's failures depend only on the seed and its name. Two simulations that diffe
 spare nodes therefore see the same failures on the nodes that they share.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha256
 from heapq import merge

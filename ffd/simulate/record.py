@@ -9,8 +9,6 @@ time is the total time that it was pending, including any time after a preemptio
 active gangs, not on the length of the simulation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappush, heapreplace
 

@@ -7,8 +7,6 @@ Fields that end in `_s` are seconds, and fields that end in `_hours` are GPU-hou
 measured in slots instead, where one slot is one running replica (see `Result.unit`).
 """
 
-from __future__ import annotations
-
 from heapq import nlargest
 
 import msgspec

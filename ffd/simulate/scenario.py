@@ -7,8 +7,6 @@
 The caller is responsible for progress display and output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime

@@ -21,8 +21,6 @@ sigma}` and `choices: [...]`. For a fan-out under `tasks`, each item's duration 
 uses this module.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from array import array

@@ -7,8 +7,6 @@ A reader calls `Workload.add_template` for each distinct workflow, and `add` for
 `feed` and `behave` to the engine. A submission's *tag* has its durations, which the engine passes to `behave`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from array import array
 from collections.abc import Callable, Iterator, Mapping

@@ -5,8 +5,6 @@
 These specs are not validated. Use `from_yaml` to compile and validate a real workflow file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Any

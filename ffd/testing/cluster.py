@@ -11,8 +11,6 @@ The cluster needs no event loop. Its clock is `now_ms`, and its store is a `Ledg
 invariants and appends the events to `event_log`. To test the whole daemon, use `ffd.testing.simulation`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from heapq import heappop, heappush

@@ -8,8 +8,6 @@ debug a failing seed, run `python -m ffd.testing.histories SEED...`.
 who cordons and drains nodes, and an administrator who changes tenants and quotas.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

@@ -8,8 +8,6 @@ Each violation message starts with the invariant's ID from docs/invariants.md, s
 history are checked by `core.invariants`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any

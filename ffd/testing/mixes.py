@@ -11,8 +11,6 @@ violations. The same seed always gives the same scenario. Preemption must have t
 To debug a seed, run `python -m ffd.testing.mixes SEED...`, which prints the scenario and its event log.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from random import Random

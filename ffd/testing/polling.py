@@ -1,7 +1,5 @@
 """Pace the loops in which tests poll for a condition that has no event."""
 
-from __future__ import annotations
-
 import anyio
 
 INTERVAL_S = 0.05

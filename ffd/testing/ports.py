@@ -4,8 +4,6 @@ A port from `bind(0)` is not safe to pass to a server: until the server listens,
 give that port to any other socket. These ports are below the kernel's range, and each pytest worker has its own block.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import secrets

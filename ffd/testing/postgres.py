@@ -4,8 +4,6 @@ The server listens only on loopback and a Unix socket, and exits with its parent
 root, so root starts it as the user `nobody`, which needs access to the binaries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import ctypes

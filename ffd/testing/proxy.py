@@ -1,7 +1,5 @@
 """A loopback TCP proxy for fault injection. It can drop a request, a reply or all traffic."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Build tasks with gang roles for tests of the core. As in `builders`, the result is not validated."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -10,8 +10,6 @@ While anyio is cancelling a task, it schedules a callback in every loop iteratio
 callbacks would keep the clock paused forever, so the clock also advances when they are the only ones that are ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import selectors

@@ -8,9 +8,8 @@ paused or dead.
 `core.invariants` and `ffd.testing.ledger`.
 """
 
-from __future__ import annotations
-
 import asyncio
+import builtins
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from random import Random
 from typing import Any
@@ -340,7 +339,7 @@ class RuntimeGate:
         await self._process.awake()
         await self._runtime.stop(attempt, ranks, grace_ms, reason)
 
-    async def list(self) -> list[Found]:
+    async def list(self) -> builtins.list[Found]:
         await self._process.awake()
         return await self._runtime.list()
 

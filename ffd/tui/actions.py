@@ -7,8 +7,6 @@ A screen lists a tuple such as `WORKFLOW_ACTIONS` in its `actions`, and `screens
 screen gets its fixes from `remedies`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@ Example:
     await app.run_async()
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext

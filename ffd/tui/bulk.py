@@ -5,8 +5,6 @@ asked. Each request names the run's ID and its *round*, which a retry increases.
 meantime is refused, and one that has just joined the list is not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -9,8 +9,6 @@ stopped. A daemon restart or failover looks like this:
 The client can be any object with the methods of `ffd.client.client.Client`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence

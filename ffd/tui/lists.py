@@ -4,8 +4,6 @@ A `Listing` defines one table. The numbers in `Column(title, text, 14, 30)` are 
 is its priority, and low-priority columns are hidden first on narrow terminals. `by` gives its sort key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 `screens.logs` passes each chunk of the stream to `LogSearch.take`, and calls `end` after the last one.
 """
 
-from __future__ import annotations
-
 from ffd.display import terminal
 from ffd.protocol.log_text import find_text
 from ffd.protocol.shapes import LogLines

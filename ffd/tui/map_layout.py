@@ -9,8 +9,6 @@ A *cell* is one character. A *slot* is the cells of one node, or the single cell
 identified by their position in the list of all nodes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

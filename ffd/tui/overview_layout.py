@@ -13,8 +13,6 @@ tenants |
 The log and the curve get only the lines that no other panel needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from textual.geometry import Region

@@ -1,7 +1,5 @@
 """Choose the `ffd` command that opens a shell for the selected workflow, task or item."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from ffd.core.model import TERMINAL

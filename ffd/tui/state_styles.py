@@ -4,8 +4,6 @@ The symbol and name identify each state, so color is never required. Like the CL
 16-color palette, which works with both light and dark themes.
 """
 
-from __future__ import annotations
-
 from rich.segment import Segment
 from rich.style import Style
 from rich.text import Text

@@ -1,7 +1,5 @@
 """The colors and symbols that identify tenants on the GPU map and in its legend."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

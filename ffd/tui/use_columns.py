@@ -1,7 +1,5 @@
 """The table columns for the measured use of runs, tasks and items."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

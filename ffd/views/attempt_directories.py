@@ -3,8 +3,6 @@
 A runtime finds an attempt's directories from its launch request, so this module rebuilds the relevant part of that.
 """
 
-from __future__ import annotations
-
 from ffd.core.cache.cache_key import render_task
 from ffd.core.effects import Launch, Staging
 from ffd.core.expr import ExprError

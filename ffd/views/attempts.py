@@ -11,8 +11,6 @@ A reader of logs needs only each attempt's number, size and whether it has ended
 these in the item's row, without the event log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

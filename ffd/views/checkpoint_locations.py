@@ -4,8 +4,6 @@ A checkpoint directory's *owner* is "user" if the task's own path is used, "ffd"
 "unknown" if that depends on the runtime. *Abandoned* checkpoints are those that a retry no longer gives to the task.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ A node's *mark* is its health record: cordons, quarantines and rests. A *rest* i
 their resource request, which has at most one reservation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@
 *service* is a role that serves the others, and is stopped once they have succeeded.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import Attempt, AttemptId
 from ffd.core.pages import GangRolePage
 from ffd.core.resources import slice_millis

@@ -4,8 +4,6 @@ Amounts in `millis` are thousandths of a GPU. `node.others` is what workloads ou
 project "", together with the projects that the reader may not see. A node's `mark` is its health record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

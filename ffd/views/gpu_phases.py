@@ -3,8 +3,6 @@
 As in `ffd usage`, an attempt is starting until all its replicas run. The cost is linear in the number of replicas.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """List the directories in which `checkpoint.each` keeps a run's checkpoints, for `ffd storage`, `rm` and `cp`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.core.spec import Volume

@@ -15,8 +15,6 @@ one, only the reader knows which end is better. `_of` says how many of a setting
 `mean` omits it. A task without a fan-out has `t.acc.last` for a metric that is not an output.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ffd.core.packed_env import metrics_fields

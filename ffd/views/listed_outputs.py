@@ -1,7 +1,5 @@
 """Collect a workflow's outputs for `ffd ls --outputs`, within limits that keep a list of many workflows small."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Build the pages that show an attempt's measured GPU, CPU and memory use beside what it requested."""
 
-from __future__ import annotations
-
 from ffd.core.pages import UsePage, UseValues
 from ffd.core.row_parts.use_summary import AttemptUse, UseSummary
 from ffd.core.spec import Resources, Task

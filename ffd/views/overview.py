@@ -1,7 +1,5 @@
 """Build the dashboard's summary of the cluster: tenant usage, pending work and alerts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any

@@ -5,8 +5,6 @@ backoff are not included. The cause comes from the checks of `ffd why`, which ru
 in the queue (lane). Limits on the number of lanes, queue entries and tasks keep the cost small for any amount of work.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice

@@ -11,8 +11,6 @@ Adding types and fields is always allowed. To remove or change one, add a new ve
 version. `docs/reference/events.md` is generated from the tables here, and `api.access` decides who may see an event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple

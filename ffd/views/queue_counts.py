@@ -4,8 +4,6 @@ A *lane* is a group of similar items in the queue. The scheduler removes a stale
 be too high.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.core.queue.groups import Lane, item_key

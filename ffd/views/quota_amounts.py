@@ -1,7 +1,5 @@
 """Format a quota's amounts for `ffd quota` and both dashboards. A limit is exact, so that a user can type it again."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd._portable import byte_size

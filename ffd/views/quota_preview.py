@@ -8,8 +8,6 @@ A dry run repeats scheduling cycles and undoes them afterwards. A cycle yields *
 a gang or preempts its *victims*.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

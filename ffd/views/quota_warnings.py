@@ -4,8 +4,6 @@ With `org gpus=4` and `org/a gpus.nominal=8`, the tenant `org/a` is promised 8 G
 accepted, because an operator may be halfway through several changes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Convert a compiled workflow back to the notation of a workflow file, to show or compare it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

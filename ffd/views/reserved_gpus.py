@@ -5,8 +5,6 @@ This module adds the names of the gang and of a *blocker*, which is a running ta
 projects that the reader may see are named.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 

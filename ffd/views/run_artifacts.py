@@ -5,8 +5,6 @@ run:lm.7/train[2]/model     an artifact of one item
 run:lm@succeeded/model      one of the run's results
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ A *service* is a gang role that serves the gang's other replicas. `core.handlers
 warnings with the item.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.model import Item

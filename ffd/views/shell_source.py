@@ -12,8 +12,6 @@ A shell's task has these settings (see `core.packed_env.shell_settings`). Only t
     files                     the URI of the stored files, if the original is itself a shell
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ can make that hardware *rest*, so that it gets no tasks for a while. If tasks fa
 an *outage*, during which starts may be *paced*, or limited in rate.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.cluster.node_health import NO_GPU, gpus_text

@@ -7,8 +7,6 @@ Thousands of items may each have their own text for one problem, such as an inva
 problem, the list begins with the first text of each key in `Item.warnings`, continues with the second, and so on.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

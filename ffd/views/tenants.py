@@ -4,8 +4,6 @@ The root tenant is shown as `/`. Amounts use display units: GPUs and CPUs with u
 plain counts. Here, a `node` is a tenant in the tree of tenants, and not a machine.
 """
 
-from __future__ import annotations
-
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
 from ffd.core.quota.fair_share import BILLION, dominant_resource, share_billionths
 from ffd.core.quota.tenant_rules import TENANT_RULES

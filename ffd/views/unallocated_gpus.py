@@ -22,8 +22,6 @@ so classifying the GPUs cannot affect a scheduling decision.
 scheduler's reservation or hold for that gang.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import NamedTuple

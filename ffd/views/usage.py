@@ -4,8 +4,6 @@ An *account* is a project, a user and a GPU model. Its `Totals` are the GPU time
 `FIRST_CAUSE` on by the number of failures for each cause.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from math import fsum

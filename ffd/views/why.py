@@ -9,8 +9,6 @@ a task in progress by its most relevant item. A workflow's `verdict` is the outc
 certain to fail or to be cancelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 

@@ -3,8 +3,6 @@
 In a *work queue*, a task's items are workers that take values from a shared list, one at a time.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

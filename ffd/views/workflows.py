@@ -7,8 +7,6 @@ The main entry points are `workflow_page`, `task_pages` and `item_pages`. `retry
 again, and `task_inputs` returns the params and outputs that a running task may read.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping

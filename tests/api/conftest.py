@@ -1,7 +1,5 @@
 """Shared fixtures for the API tests."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test that `ffd why` says whom to ask for each action that its reader may not take."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that `after` reaches the daemon through both APIs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Tests for the audit log: its entries, their commit, refusals and searches."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Tests for authentication and authorization."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hmac

@@ -1,7 +1,5 @@
 """Tests that submitting a workflow warns once about each feature that the runtime does not support."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.api.submit.capability_warnings import capability_mistakes, capability_warnings

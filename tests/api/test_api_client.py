@@ -1,7 +1,5 @@
 """Tests for the gRPC client: submission, reconnection, failover and server shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

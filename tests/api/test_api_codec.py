@@ -1,7 +1,5 @@
 """Tests that structs round-trip through protobuf and have the same fields as their messages."""
 
-from __future__ import annotations
-
 from typing import Any, get_type_hints
 
 import msgspec

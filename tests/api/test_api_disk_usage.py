@@ -1,7 +1,5 @@
 """The projects that a request for the disk usage of `*` covers."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock
 

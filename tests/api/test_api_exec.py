@@ -1,7 +1,5 @@
 """The rules of the `Exec` service: finding the replica, auditing, limits and revocation. The runtime is a fake."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

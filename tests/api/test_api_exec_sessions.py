@@ -1,7 +1,5 @@
 """A command or a forwarded connection outlives its token, but only for the same user with `exec` in the project."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

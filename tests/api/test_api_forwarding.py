@@ -1,7 +1,5 @@
 """Tests for addresses and forwarded requests that need no real proxy. See also `test_real_nginx_api.py`."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from types import SimpleNamespace

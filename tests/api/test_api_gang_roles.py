@@ -1,7 +1,5 @@
 """Gang roles through the API: the runtime must support them, and each role gets only what is its own."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tests for the gRPC API over a real socket: queries, commands, limits, deadlines, tokens and health checks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

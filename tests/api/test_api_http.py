@@ -1,7 +1,5 @@
 """Tests for the HTTP API over a real socket: routes, error responses, and Host and Origin checks."""
 
-from __future__ import annotations
-
 import json
 import socket
 import zlib

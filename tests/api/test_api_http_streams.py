@@ -1,7 +1,5 @@
 """Tests for Server-Sent Events over a real socket: resumption, limits and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

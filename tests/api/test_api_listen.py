@@ -1,7 +1,5 @@
 """Tests for address parsing and for the safety checks on listening sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

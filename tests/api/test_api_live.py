@@ -1,7 +1,5 @@
 """Tests for live pages, which stream a full page followed by its changes and are shared between watchers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing

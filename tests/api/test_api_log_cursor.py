@@ -1,7 +1,5 @@
 """Tests that log cursors round-trip exactly, and fit in an HTTP header while few attempts are running."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

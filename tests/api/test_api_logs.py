@@ -1,7 +1,5 @@
 """Tests that log streams deliver each byte exactly once and in order, across replicas, attempts and items."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """A client refuses a daemon that lacks a call, or that would silently ignore one of its options."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`daemon.exec_own_tasks` lets a user with `write` enter their own workflows, and no others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

@@ -4,8 +4,6 @@ The routes come from the server, and the required permissions from `authz.REQUIR
 allowed or refused as `ALLOWED` says, must not reveal a hidden workflow, and must write an audit entry for a change.
 """
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import re

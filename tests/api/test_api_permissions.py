@@ -1,7 +1,5 @@
 """Tests for project isolation, permissions and revoking access to open streams."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

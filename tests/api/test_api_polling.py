@@ -1,7 +1,5 @@
 """Test the cheap answers for pollers: they need an opt-in, make no dry run, and never cross permissions."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import AsyncIterator

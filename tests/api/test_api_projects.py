@@ -1,7 +1,5 @@
 """Tests that a project's access to volumes, secrets and templates is checked on submit and on retry."""
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the committed protobuf code matches the .proto files."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

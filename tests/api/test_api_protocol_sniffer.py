@@ -1,7 +1,5 @@
 """Tests that gRPC addresses also serve HTTP/1.1, with the same authentication and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What a proxy may do to a call: hide a dead peer, cut a response short, add headers, or answer by itself."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, asynccontextmanager, closing
 from unittest.mock import AsyncMock

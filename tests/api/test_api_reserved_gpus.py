@@ -1,7 +1,5 @@
 """Test what the routes, live views and commands of a real daemon show of a stalled cluster, and to whom (S23)."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

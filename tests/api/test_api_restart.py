@@ -1,7 +1,5 @@
 """Test who may restart a task, and what the audit log records."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

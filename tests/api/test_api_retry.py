@@ -1,7 +1,5 @@
 """Test continued tasks and code-only retries through the client and the HTTP API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import aiohttp

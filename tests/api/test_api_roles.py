@@ -1,7 +1,5 @@
 """Tests for roles per project: where they come from, who may grant them, `can`, and what a revocation ends."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import AsyncIterator, Awaitable

@@ -1,7 +1,5 @@
 """Test that the client's `if_round` reaches the core through every gRPC method that has it."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A schedule can be read back and started by name, and neither gives the caller more than a submission would."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Test that every client finds workflows by label and period, whichever part of the daemon can filter them."""
 
-from __future__ import annotations
-
 import random
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Stored secrets through a real daemon on SQLite and the local runtime: delivery, keys, limits and confidentiality."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A shell is submitted only if its user could enter it, and is otherwise an ordinary submission."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for parsing workflow files: YAML 1.2 scalars, JSON, error positions and malicious input."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

@@ -1,7 +1,5 @@
 """Stack capture from real processes, and from replicas that fail, hang or send nonsense."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

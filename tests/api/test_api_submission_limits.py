@@ -1,7 +1,5 @@
 """Test that a submission cannot keep the daemon compiling, or reach the store with a definition that is too large."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the connections of tasks with the SDK's real clients and a real daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

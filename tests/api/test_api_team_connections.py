@@ -1,7 +1,5 @@
 """The division of `limits.connections_count` between teams."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator

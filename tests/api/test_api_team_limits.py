@@ -1,7 +1,5 @@
 """Rate limits, and the division of connections, queues and slots between teams."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

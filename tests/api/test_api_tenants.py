@@ -1,7 +1,5 @@
 """Tests for tenants, quotas and shares over gRPC and HTTP, including their visibility (S23)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A trial names the places that it shares with a run, and is offered only to those who could start it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A file that a client sends by accident, because its name follows `use:`, reaches no reader."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Tests for the usage report and the list of idle GPUs over gRPC and HTTP, including their visibility (S23)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

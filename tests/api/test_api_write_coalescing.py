@@ -1,7 +1,5 @@
 """Tests that writes within one event loop iteration are merged in order, and are flushed on close."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The daemon serves an artifact that is not stored only while it has its recorded checksum."""
 
-from __future__ import annotations
-
 import subprocess
 
 import anyio

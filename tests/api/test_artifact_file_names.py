@@ -1,7 +1,5 @@
 """Test that a download gets its name from the task's definition, also in a copy for a computed list."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.api.http.artifact_routes import declared_task

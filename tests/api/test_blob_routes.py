@@ -1,7 +1,5 @@
 """Test the blob and artifact routes of a real daemon with the SDK's clients."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

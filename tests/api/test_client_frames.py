@@ -1,7 +1,5 @@
 """The client reads the large HTTP/2 frames that it allows on a Unix socket, however the bytes arrive."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -5,8 +5,6 @@ clients of the task wrapper and of blobs. Each test is one outage case, and runs
 real API server with a scripted engine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """Transfers with presigned URLs, between a real daemon, the SDK's client and real object storage servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

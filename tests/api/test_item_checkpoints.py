@@ -1,7 +1,5 @@
 """Test which fan-outs are refused because their items share a checkpoint directory."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.api.submit.item_checkpoints import item_checkpoint_doubts

@@ -1,7 +1,5 @@
 """Large blobs travel between the daemon and its clients outside the event loop, with and without TLS."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Test lists that need several pages: they are complete, and a later page does not repeat the work of the first."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import anyio

@@ -1,7 +1,5 @@
 """Test that a file gets the same refusal, warnings and doubts from `submit`, `retry --with` and `restart --with`."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -3,8 +3,6 @@
 This module also repeats the tests in `REPEATED` that use `daemon.client()`, which then connects through nginx.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -1,7 +1,5 @@
 """The warnings about programs that cannot start, and about variables that a task does not inherit."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

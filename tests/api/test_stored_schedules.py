@@ -1,7 +1,5 @@
 """A schedule from an earlier release still runs if its file would now be refused, and the doctor names what changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.api.operations.schedule_upgrade import changes_of_meaning

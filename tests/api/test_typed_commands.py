@@ -1,7 +1,5 @@
 """A command that is typed into a form gets the words that a shell would pass, or is refused."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 

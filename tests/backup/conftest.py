@@ -1,7 +1,5 @@
 """Fixtures for the tests of backups."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

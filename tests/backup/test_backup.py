@@ -1,7 +1,5 @@
 """Test `ffd backup` and `ffd restore` on a stored state, without a running daemon unless a test starts one."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

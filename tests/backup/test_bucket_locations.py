@@ -1,7 +1,5 @@
 """Back up to each kind of bucket while it throttles requests."""
 
-from __future__ import annotations
-
 import os
 from itertools import count
 from pathlib import Path

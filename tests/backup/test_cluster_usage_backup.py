@@ -1,7 +1,5 @@
 """Test that the division of the cluster's GPU-hours survives a backup and a restore."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

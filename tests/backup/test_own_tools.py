@@ -1,7 +1,5 @@
 """Test restores that the operator makes without `ffd restore`, with real daemons and an external blob store."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -7,8 +7,6 @@ Every execution of a task draws a token that starts with its era, and writes it 
 and to a journal outside ffd. Set FFD_DAEMON_SOURCE to the source tree of another release to test that release's daemon.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Test that the backup commands do not take local state for that of the selected daemon."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

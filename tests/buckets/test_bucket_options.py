@@ -1,7 +1,5 @@
 """A task's copies follow its options for encryption and addressing."""
 
-from __future__ import annotations
-
 import base64
 import sys
 import threading

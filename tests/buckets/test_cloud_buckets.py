@@ -1,7 +1,5 @@
 """The three object storage services and the clouds' identities, for the daemon and for tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

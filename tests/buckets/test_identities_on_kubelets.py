@@ -1,7 +1,5 @@
 """Test `inputs` and `to` with a pod's cloud identity on a real kubelet. The tokens expire while the program runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

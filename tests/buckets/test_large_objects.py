@@ -1,7 +1,5 @@
 """A large object moves in parallel parts, and a downloaded file is always one whole version of it."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import random

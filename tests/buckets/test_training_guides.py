@@ -1,7 +1,5 @@
 """A reader of multi-node.md and datasets.md runs a training on two nodes that reads a bucket and resumes."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from contextlib import closing

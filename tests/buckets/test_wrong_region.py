@@ -1,7 +1,5 @@
 """A bucket in another region is reported by the check before the program, with the setting to correct."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

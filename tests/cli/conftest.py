@@ -1,7 +1,5 @@
 """Fixtures that run the CLI against a fake client, with a frozen clock and a temporary home directory."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`ffd daemon token` warns when --project seems to limit an administrator."""
 
-from __future__ import annotations
-
 import pytest
 
 WARNS = {

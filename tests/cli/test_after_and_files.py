@@ -1,7 +1,5 @@
 """Test `--after` and `ffd rm --files` as a user without a lasting daemon meets them."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Test with real tasks that a sweep names a broken GPU, and that the guide's node check replaces a broken node."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Python workflows are built with a cached copy of the SDK, unless another user could change it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

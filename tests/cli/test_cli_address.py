@@ -1,7 +1,5 @@
 """Tests for client configuration precedence: flag > FFD_* > ./.ffd/config.toml > context > built-in default."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

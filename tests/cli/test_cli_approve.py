@@ -1,7 +1,5 @@
 """Tests for approvals against a real daemon with token authentication, from the CLI and the Python SDK."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

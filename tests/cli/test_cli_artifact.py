@@ -1,7 +1,5 @@
 """Test `ffd artifact` after `ffd run`, without a daemon."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

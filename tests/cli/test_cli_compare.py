@@ -1,7 +1,5 @@
 """Test the columns and the CSV form with which `ffd ls` compares runs."""
 
-from __future__ import annotations
-
 import csv
 import io
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the requests, output and exit codes of `ffd wait` and the commands that modify workflows or nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

@@ -1,7 +1,5 @@
 """The stream of `ffd cp`, from the sender in the task to the files that the client writes."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

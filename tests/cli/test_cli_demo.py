@@ -1,7 +1,5 @@
 """Tests that `ffd demo` serves other clients and cleans up on exit, with and without a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """`ffd diff` on a real daemon: repeats, confidential values, unfinished runs, and runs of an earlier release."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Each pair lists all that may be named: the planted difference first, and then its true consequences.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """`ffd docs`, and every pointer to it in the product and in the pages that it prints."""
 
-from __future__ import annotations
-
 import ast
 import json
 import os

@@ -1,7 +1,5 @@
 """The arguments and output of `ffd exec` and `ffd port-forward`. `support/e2e/exec_scenario.py` runs both commands."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import click

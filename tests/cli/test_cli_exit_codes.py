@@ -1,7 +1,5 @@
 """Tests that exit codes are stable and that errors print a message and a hint instead of a traceback."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

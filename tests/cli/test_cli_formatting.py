@@ -1,7 +1,5 @@
 """Tests for formatting failure causes, progress, outputs and help text."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

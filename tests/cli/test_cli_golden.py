@@ -1,7 +1,5 @@
 """Golden tests for CLI output. To regenerate the files, run with FFD_GOLDEN=write and review the diff."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

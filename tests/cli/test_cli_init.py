@@ -1,7 +1,5 @@
 """Tests of `ffd init`: the file that it writes is valid, fits the project, and replaces nothing."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for how `ffd items` and `ffd describe` list the results of a sweep."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `ffd logs`: ordering, line prefixes, filters and per-replica tails."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from support.cli.cli_network import Ffd, Network, lines

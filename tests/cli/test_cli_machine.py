@@ -1,7 +1,5 @@
 """Tests for `ffd doctor`, `ffd version`, shell completion, and how `ffd daemon run` resolves its settings."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

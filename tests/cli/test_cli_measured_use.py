@@ -1,7 +1,5 @@
 """The output of `ffd gpus --idle`, and the measured columns of `ffd usage`."""
 
-from __future__ import annotations
-
 import csv
 import json
 from unittest.mock import AsyncMock

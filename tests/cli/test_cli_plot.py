@@ -1,7 +1,5 @@
 """Tests for the charts of `ffd metrics` and the dashboard."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Sequence

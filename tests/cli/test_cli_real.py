@@ -1,7 +1,5 @@
 """End-to-end tests that run the CLI in a subprocess, with a real daemon embedded in `ffd run`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

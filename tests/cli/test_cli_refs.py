@@ -1,7 +1,5 @@
 """Tests for parsing references to workflows, tasks, items, attempts and replicas."""
 
-from __future__ import annotations
-
 import click
 import pytest
 from hypothesis import given

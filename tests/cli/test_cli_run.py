@@ -1,7 +1,5 @@
 """Tests for `ffd run` and `ffd submit`: requests, progress output, ctrl+c handling and exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

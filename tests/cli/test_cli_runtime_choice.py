@@ -1,7 +1,5 @@
 """Test how commands choose the runtime, the state directory and the socket for Slurm."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `ffd secret` commands as real processes, with no daemon running."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

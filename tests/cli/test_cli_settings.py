@@ -1,7 +1,5 @@
 """Tests that config/ffd.toml matches the defaults in the code and that invalid settings are reported by name."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

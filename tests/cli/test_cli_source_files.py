@@ -1,7 +1,5 @@
 """Test how the command line and the SDK find and decode workflow, sub-workflow and parameter files."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

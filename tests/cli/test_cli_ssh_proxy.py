@@ -1,7 +1,5 @@
 """The arguments of `ffd ssh-proxy`, and its extra. `support/e2e/ssh_scenario.py` runs the command."""
 
-from __future__ import annotations
-
 import sys
 from importlib import metadata
 

@@ -1,7 +1,5 @@
 """The text form of a stack report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.display import terminal

@@ -3,8 +3,6 @@
 The tests check module names because timings depend on the machine.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the requests that the tenant, quota and share commands send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

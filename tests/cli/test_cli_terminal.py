@@ -1,7 +1,5 @@
 """Tests for terminal output, in particular that control characters in untrusted data are always escaped."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Test the links to W&B and MLflow runs in `ffd describe`."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Tests for the CSV output and the time options of `ffd usage`."""
 
-from __future__ import annotations
-
 import csv
 
 import click

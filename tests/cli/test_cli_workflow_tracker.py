@@ -1,7 +1,5 @@
 """Tests that `WorkflowTracker` derives task states from events and reports each change once."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

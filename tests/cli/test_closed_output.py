@@ -1,7 +1,5 @@
 """A command's exit code reports its result, also if the reader of its output leaves early."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`ffd run` and `ffd wait` end with each distinct warning of a successful task, once."""
 
-from __future__ import annotations
-
 import json
 import os
 from copy import copy

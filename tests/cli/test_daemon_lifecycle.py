@@ -1,7 +1,5 @@
 """Accepted work finishes: the temporary daemon, `ffd daemon start`, and commands without a daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

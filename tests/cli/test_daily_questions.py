@@ -1,7 +1,5 @@
 """Test the commands that answer an operator's daily questions, against a real daemon with virtual nodes."""
 
-from __future__ import annotations
-
 import json
 
 import anyio

@@ -1,7 +1,5 @@
 """Test which failures a real daemon retries when the user sets few or no options."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Share a workstation's GPUs with another program, with a stand-in for the GPU driver."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

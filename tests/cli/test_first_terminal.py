@@ -1,7 +1,5 @@
 """Whatever happens to the command that started the temporary daemon, the other terminals' work advances."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A healthy submission prints at most one note, hint or warning, on a daemon of one's own and on a team's."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that list the heavy packages which each entry point of the CLI and the daemon must not import."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`inherit_env` on the local runtime: what a task gets, and who may use it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

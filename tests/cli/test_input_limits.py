@@ -1,7 +1,5 @@
 """An input above its limit is refused at once, and the reference lists the limit."""
 
-from __future__ import annotations
-
 import json
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """Start a temporary daemon while a stopped lasting daemon has unfinished runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`ffd logs` handles blocks of lines. On random logs, it prints what simple code that handles single lines prints."""
 
-from __future__ import annotations
-
 import random
 import re
 

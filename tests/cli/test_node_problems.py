@@ -1,7 +1,5 @@
 """Take each kind of node problem through its start, a takeover and its end, and check every view."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from typing import NamedTuple, get_args

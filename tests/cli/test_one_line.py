@@ -1,7 +1,5 @@
 """Test `ffd run -- COMMAND` and `ffd submit -- COMMAND` with real tasks."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

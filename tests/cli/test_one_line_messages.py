@@ -1,7 +1,5 @@
 """Test how one-line jobs are told apart, and what the first commands say about likely mistakes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """What a one-line job has, or lacks, of its terminal: `.env` files and GPUs."""
 
-from __future__ import annotations
-
 import pytest
 from support.doc_pages import PageRunner
 

@@ -1,7 +1,5 @@
 """Move a job up the queue of a personal daemon, whose running task would lose its results."""
 
-from __future__ import annotations
-
 import os
 import sys
 

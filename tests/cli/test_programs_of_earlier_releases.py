@@ -1,7 +1,5 @@
 """Run programs that were right with version 0.5.0 beside those that rely on what 0.6.0 changed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

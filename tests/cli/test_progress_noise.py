@@ -1,7 +1,5 @@
 """Test that a command which follows a run leaves out repeated causes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

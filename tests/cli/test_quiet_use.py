@@ -1,7 +1,5 @@
 """Test that a warning appears only if the user should do something else."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

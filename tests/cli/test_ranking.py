@@ -1,7 +1,5 @@
 """Test that a sweep over seeds ranks its settings, and that later commands find the ranking and the best run."""
 
-from __future__ import annotations
-
 import csv
 import json
 import random

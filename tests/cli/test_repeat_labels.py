@@ -1,7 +1,5 @@
 """Test which values of the label `ffd-notify` a repeat drops as its original submitter's wish."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.protocol.notice_shapes import asks_for_notices

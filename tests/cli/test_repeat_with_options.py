@@ -1,7 +1,5 @@
 """Repeating a one-line job with other options gives the file of a new job with those options."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

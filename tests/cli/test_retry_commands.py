@@ -1,7 +1,5 @@
 """Test with real tasks that a retry or a restart loses no checkpoint or log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Test how lists shorten commands and leave out repeated metrics."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

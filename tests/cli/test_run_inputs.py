@@ -1,7 +1,5 @@
 """Test the inputs that name another run's artifact: a run gets what the name meant at submission, and keeps it."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

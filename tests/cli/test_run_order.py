@@ -1,7 +1,5 @@
 """Test how `ffd ls --sort` finds, merges and orders runs."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

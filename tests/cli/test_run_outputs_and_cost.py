@@ -1,7 +1,5 @@
 """A run shows its final outputs and its GPU-hours, and all commands agree."""
 
-from __future__ import annotations
-
 import csv
 
 import pytest

@@ -1,7 +1,5 @@
 """Use ffd as a script does, without a terminal. The rule: each command that ffd suggests works when it is pasted."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`ffd config daemon` parses the settings file as the daemon does."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The parts of a shell that need no daemon: resuming its output, its files, and the description of a project."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Test each value to which the manual gives a special meaning, such as 0 or "", through a real settings file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The UTF-16 workflow files that 0.11.0 accepted and stored still open and run."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

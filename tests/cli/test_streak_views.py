@@ -1,7 +1,5 @@
 """Check that every view names the node, the GPU and the streak, with real tasks on a GPU that fails them."""
 
-from __future__ import annotations
-
 import json
 
 import anyio

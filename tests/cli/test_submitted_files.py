@@ -1,7 +1,5 @@
 """A task without `code` gets the submitted code and settings. Only a change of its data leaves a doubt."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Which terminal's variables a task gets, and where they are kept meanwhile."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Test with real tasks that a sweep or a chain of tasks gives the submitted result, or says why it may not."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

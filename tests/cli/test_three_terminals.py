@@ -3,8 +3,6 @@
 Every trial that was not cancelled runs exactly once, with its own terminal's variables and a complete curve.
 """
 
-from __future__ import annotations
-
 import csv
 import random
 import sys

@@ -1,7 +1,5 @@
 """Test queueing, selecting, cancelling and awaiting runs as a user who never starts a daemon."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -4,8 +4,6 @@ In every cell, the task sees the state of the submission, or a message has named
 scripts needs Slurm, and is in `tests/slurm/test_real_slurm_what_was_submitted.py`.
 """
 
-from __future__ import annotations
-
 import pytest
 from support.cli.workstation import workstation
 from support.e2e.late_changes import CHANGES, check_cell, make_change, write_project

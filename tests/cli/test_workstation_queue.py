@@ -1,7 +1,5 @@
 """Use one workstation as a job queue: write sweep values, complete the names of runs, and see which GPU a job has."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

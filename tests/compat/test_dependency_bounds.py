@@ -1,7 +1,5 @@
 """Installing ffd holds back none of the packages that a user's project may need."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

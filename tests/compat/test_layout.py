@@ -1,7 +1,5 @@
 """The layout follows the rules for names in docs/reference/stability.md and contributing/changes.md."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from pathlib import Path

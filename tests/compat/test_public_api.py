@@ -1,7 +1,5 @@
 """The public API (docs/reference/stability.md) changes only on purpose, and the docs describe it."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

@@ -7,8 +7,6 @@ The rule: **hash a new argument only when it is set.** For example, a new `reaso
 digest while it is empty. Never change a digest in this file. Add a case for each new command and each new argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, get_args
 

@@ -3,8 +3,6 @@
 Usage: crashing_daemon.py DIRECTORY TASK COUNT
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -9,8 +9,6 @@ Modes:
                   If FD is given, also start a child process that reads from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Test how the process supervisor recognizes work that a script has left running."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A bare `wait` in a `run` script fails if one of its jobs has failed by itself, in every shell that can run one."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

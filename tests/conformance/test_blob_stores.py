@@ -1,7 +1,5 @@
 """Run the conformance suite against every blob store, and test what is specific to each."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The local runtime withholds its GPUs while CUDA has stopped working, and only then. The drivers are stand-ins."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shlex

@@ -1,7 +1,5 @@
 """Test `earlier_files.sh` with each shell, and with the tools of BusyBox, as in an Alpine image."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A task gets exactly the GPUs that were assigned to it, and never a lost one. The drivers are stand-ins."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """The local runtime never assigns a GPU twice, even if a restarted daemon detects another list of devices."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Commands and connections in replicas of the local runtime, with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """The variables, ports, files and GPUs of gang roles on the local runtime."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

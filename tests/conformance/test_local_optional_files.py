@@ -1,7 +1,5 @@
 """The exit of a local replica reports what it has read, whichever request the runtime saw last."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

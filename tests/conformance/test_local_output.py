@@ -1,7 +1,5 @@
 """A local task's log has everything that it printed, however it opened its output."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """A run's logs take less than half of the free space, and lose nothing while there is room."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Test that the timestamp index of a long log stays small, and precise throughout."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Run the conformance suite against every log store."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable

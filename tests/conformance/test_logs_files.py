@@ -1,7 +1,5 @@
 """Tests specific to file-based logs: special files, polling without inotify, truncation and timestamps."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

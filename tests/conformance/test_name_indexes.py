@@ -1,7 +1,5 @@
 """Test that SQLite finds a user's newest run and a name's newest success without reading other runs."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

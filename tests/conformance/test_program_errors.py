@@ -4,8 +4,6 @@
 neutral paths and host names. Except in two of them, the program raised an exception with the text of an ECC error.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A log keeps all output except the superseded states of progress bars, and those only in a long log."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Run the conformance suite against the local and virtual runtimes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

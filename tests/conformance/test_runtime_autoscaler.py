@@ -1,7 +1,5 @@
 """Tests for the virtual cluster's autoscaler, which adds spare nodes for a limited time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ffd.core.effects import Waiting

@@ -1,7 +1,5 @@
 """Tests for the local runtime's handling of resource exhaustion, record locks, cleanup and preallocated files."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """Tests for the local runtime that need real processes: crashes, orphans, PID reuse, descriptors and signals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Tests for hardware detection, pretend nodes and the configurable behavior of virtual replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Test how the local runtime reads secrets, and that their values stay out of logs and reports."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

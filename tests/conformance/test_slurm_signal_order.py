@@ -1,7 +1,5 @@
 """A replica that Slurm signals before the supervisor is interrupted, whatever its exit code."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

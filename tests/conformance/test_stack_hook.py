@@ -3,8 +3,6 @@
 Set FFD_TASK_PYTHON to test with another interpreter, of any version.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A stop reaches the command that a script is just starting, which would otherwise use up the grace period."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

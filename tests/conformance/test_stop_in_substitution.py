@@ -1,7 +1,5 @@
 """After a stop by the supervisor or a pod's hook, no command starts with a cut-off `$(...)`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

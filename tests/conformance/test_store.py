@@ -1,7 +1,5 @@
 """Run the conformance suite against every store, and compare the stores on random operations."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for `ffd store copy`: the copy must match its source, and an interrupted copy must change nothing."""
 
-from __future__ import annotations
-
 from asyncio import create_task, run, sleep
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Corrupt bytes and rows of a SQLite database, and check that `verify` locates the damage."""
 
-from __future__ import annotations
-
 import sqlite3
 from asyncio import run
 from collections.abc import Callable

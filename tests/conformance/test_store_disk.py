@@ -1,7 +1,5 @@
 """Test how the SQLite store reports a full, read-only or failing disk, and how it recovers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

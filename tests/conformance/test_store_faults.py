@@ -1,7 +1,5 @@
 """Test the SQLite store's durability with killed and frozen processes, torn writes and restored backups."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

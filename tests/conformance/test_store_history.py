@@ -1,7 +1,5 @@
 """Test the history tables of the SQL stores: archive searches, the migration to them, copying and `ffd fsck`."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Tests specific to the SQLite store: files, errors on opening, threads, query cost and retention."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -3,8 +3,6 @@
 The first commit of a leader term migrates the database. `tests/stored/format-N.sql` is a database dump in format N.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

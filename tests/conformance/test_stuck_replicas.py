@@ -1,7 +1,5 @@
 """Test that a local replica that cannot be killed ends, and keeps only its own resources until it has gone."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import ExitStack

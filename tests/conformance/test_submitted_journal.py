@@ -1,7 +1,5 @@
 """What the journal of edited files makes of a replica's exit."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """No log has a usable task token, however the program's output is split."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

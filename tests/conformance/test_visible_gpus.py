@@ -1,7 +1,5 @@
 """Which GPUs the local runtime uses, and which ones a task sees."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """The wrappers' records keep their lines, and give a replica's result the right parts."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """Run a busy scenario and print digests of the results, which `test_plan.py` compares across hash seeds."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests for usage accounting: exact totals, their size limits, and agreement with the simulator."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

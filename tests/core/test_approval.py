@@ -1,7 +1,5 @@
 """Tests for `approve`: permissions, timeouts while a task awaits approval, and approval after a retry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for reconstructing attempt histories from the event log."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.events import AttemptEnded

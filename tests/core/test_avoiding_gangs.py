@@ -1,7 +1,5 @@
 """Test that a gang that avoids the free nodes keeps no other gang off them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

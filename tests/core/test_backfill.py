@@ -3,8 +3,6 @@
 The test cluster checks invariant L2 after every step: if no scheduling cycle is due, running one would change nothing.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.model import FOREVER_MS, Node

@@ -1,7 +1,5 @@
 """Tests that retries avoid bad hardware, and that only bad hardware is quarantined."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Test how the core uses the pools of a batch system, whose nodes have a time limit."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Test that a later task gets the best checkpoint, or that the run says it may not have."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Test budgets of GPU-hours (invariant S31). `tests/sim` tests them across crashes and takeovers."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests for `cache`: the contents of the cache key, lookups, expiry and eviction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

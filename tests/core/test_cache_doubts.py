@@ -1,7 +1,5 @@
 """Test that a cache hit raises a doubt exactly when there is evidence that running the task would differ."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

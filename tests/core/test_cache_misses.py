@@ -1,7 +1,5 @@
 """A cache miss is explained by naming what differs from the item's latest cached result."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -4,8 +4,6 @@
 Python interpreter of that release.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 To write `cache_keys_8bff57c.json`, run this file as a script with that release.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the cancellation of a single item."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

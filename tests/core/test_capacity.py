@@ -1,7 +1,5 @@
 """Tests that the capacity index stays exact through allocations and releases, and that trials are rolled back."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 from typing import Any

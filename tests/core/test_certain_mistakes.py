@@ -1,7 +1,5 @@
 """A certain mistake is an error with its line and the way out. What is merely likely stays a warning."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Test that `checkpoint.path` expands a leading $FFD_RUN_DIR, and warns about any other variable."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

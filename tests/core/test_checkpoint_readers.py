@@ -1,7 +1,5 @@
 """Test `checkpoint.each` in the core. The cluster checks the invariants after each step, and the replay at restarts."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

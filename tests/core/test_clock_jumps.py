@@ -1,7 +1,5 @@
 """Test that the scheduler keeps its deadlines when the wall clock jumps, which moves no timer (L2, S18)."""
 
-from __future__ import annotations
-
 from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 
 from ffd.core.commands import Cancel

@@ -1,7 +1,5 @@
 """Tests for the cluster views: node status, GPUs by model, drain previews and the queue."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Test the `code` field, and what a snapshot means for cache keys and manual retries."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """ffd knows whether its core is compiled. CI also runs this directory on the compiled core."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

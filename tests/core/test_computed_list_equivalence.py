@@ -4,8 +4,6 @@ Each seed makes a workflow in both forms, and puts both through the same failure
 cluster also checks the invariants after each step, and compares the rows with a replay of the events at each crash.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from random import Random

@@ -3,8 +3,6 @@
 `test_computed_list_equivalence.py` covers everything that they have in common with given lists.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

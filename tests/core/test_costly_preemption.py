@@ -1,7 +1,5 @@
 """Preemption spares running work if idle nodes, or a short wait, would do instead."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The warnings about commands that lose their options, and the scripts that must get none."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that large workflows are processed in batches, without blocking other workflows or losing work in a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests for the pending demand that is reported to runtimes that can add nodes."""
 
-from __future__ import annotations
-
 from ffd.core.commands import SetQuota, Suspend
 from ffd.core.effects import Waiting
 from ffd.core.scheduler.demand import demand

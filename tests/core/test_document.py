@@ -1,7 +1,5 @@
 """Tests for compiling a mapping into a Spec: short forms, defaults, inferred dependencies and size limits."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

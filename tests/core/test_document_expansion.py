@@ -1,7 +1,5 @@
 """Test that a small workflow file cannot expand into a huge one. `bench/expansion.py` measures the cost."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

@@ -3,8 +3,6 @@
 The samples come from `test_document_fields`, with each value replaced by an expression.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Each new field in `raw.py` needs an entry here: (sample value, Spec fields that it may change).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

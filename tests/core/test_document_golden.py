@@ -4,8 +4,6 @@ After an intended change, regenerate the files with `FFD_GOLDEN=write pytest tes
 review the diff.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the text rendering of a workflow graph and its summary statistics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.compiler import compile_document, render_graph, summary

@@ -1,7 +1,5 @@
 """Test that the messages for mistakes that are common in ported pipelines lead to the correction."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.compiler.compile import compile_document

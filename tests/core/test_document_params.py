@@ -1,7 +1,5 @@
 """Tests for parameter declarations, submitted values and parsing of command-line strings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

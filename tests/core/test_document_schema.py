@@ -1,7 +1,5 @@
 """The JSON Schema agrees with the validator about every example and every kind of field."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for expressions in shell scripts: detecting the quoting context and preventing shell injection."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for `secrets`, which maps environment variables to secret names. Workflow files never contain the values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `storage` and `volumes`, which mount claims and scratch volumes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Test that warnings about scripts and numbers appear when something is wrong, and only then."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a doubt lasts exactly as long as the result that it concerns, and is announced once."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

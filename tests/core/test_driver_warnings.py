@@ -1,7 +1,5 @@
 """A GPU task is warned of a driver problem exactly if it ran on the node while the problem lasted."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core.cluster.node_problems import with_problems

@@ -1,7 +1,5 @@
 """Tests for task duration estimates, which are moving averages stored in a bounded number of rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core.spec import Timeouts

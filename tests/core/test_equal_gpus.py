@@ -1,7 +1,5 @@
 """Test the rules for GPU names, equal GPUs and RDMA on random clusters, against a brute-force model."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

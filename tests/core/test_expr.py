@@ -1,7 +1,5 @@
 """Tests for expression types, functions, name resolution, errors, lazy evaluation and determinism."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that expressions use bounded time and memory, and that bugs in the CEL library do not affect the daemon."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

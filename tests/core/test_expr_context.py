@@ -1,7 +1,5 @@
 """Tests for rendering values into an item's command and files, including size limits."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

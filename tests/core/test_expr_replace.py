@@ -1,7 +1,5 @@
 """Test the string method `replace` in expressions."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for parsing and rendering strings that contain `${{ }}`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Without `fail_fast`, a failure stops no other work, and the run still ends."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

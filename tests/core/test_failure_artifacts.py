@@ -1,7 +1,5 @@
 """Test what the core does for `store_on_failure`: grace periods, the attempt's cause, and which copies it keeps."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

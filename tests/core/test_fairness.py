@@ -6,8 +6,6 @@ of another waiting tenant by at most one gang, normalized by the smaller weight.
 applies only to admissions.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

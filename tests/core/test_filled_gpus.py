@@ -1,7 +1,5 @@
 """GPUs that other programs fill go only to jobs that need them, and keep no job from running."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

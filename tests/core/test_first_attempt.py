@@ -1,7 +1,5 @@
 """Test that a queued run is told apart from one that has run: in times, in its timeout and in cancellation."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the errors and hints for the files and field names of other tools."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

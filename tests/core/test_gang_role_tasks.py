@@ -1,7 +1,5 @@
 """Test how tasks with gang roles compile, launch and end. Their errors are in tests/golden/document/roles_*.txt."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the split of a task's time into running, starting, waiting and lost."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

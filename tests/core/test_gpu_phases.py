@@ -1,7 +1,5 @@
 """Test the allocated GPUs by phase, the pending GPUs by cause, and the overview's alerts that depend on the time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

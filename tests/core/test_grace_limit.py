@@ -1,7 +1,5 @@
 """Test that a task cannot use a long grace period to keep its resources, whatever the reason for stopping it."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 

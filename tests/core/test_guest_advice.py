@@ -1,7 +1,5 @@
 """`ffd why` advises no timeout that earlier runs of a task have exceeded."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.guarantee_worlds import HOUR, MINUTE, Job, SharedCluster, pool
 

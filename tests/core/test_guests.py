@@ -1,7 +1,5 @@
 """Other tasks use the nodes that wait for a gang, and the gang stops only those that are safe to run again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Test the warnings about habits from other tools, and that healthy workflows get none of them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, get_args

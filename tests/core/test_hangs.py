@@ -1,7 +1,5 @@
 """The verdict on a hung gang, and what it changes about the retry."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test which gangs keep their nodes between failed image pulls."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 

@@ -1,7 +1,5 @@
 """A task with `checkpoint` but no `retry` is retried while it makes progress, and a bug does not loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests for storing incremental inventory updates and applying them to the capacity index."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 The rule: an item is scheduled, charged and launched exactly like a plain task that has the item's values.
 """
 
-from __future__ import annotations
-
 import json
 from random import Random
 

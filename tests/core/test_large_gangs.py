@@ -1,7 +1,5 @@
 """Tests that small jobs neither take a multi-node gang's reservation nor get it preempted just after its start."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core import events as ev

@@ -1,7 +1,5 @@
 """A lost GPU gets no work, is named, and holds up only the jobs that need it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

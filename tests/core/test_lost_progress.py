@@ -1,7 +1,5 @@
 """The warning that a restart loses a program's progress: when it is shown, and how long it is kept."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.running_gang import FIRST, running, shown
 

@@ -4,8 +4,6 @@ Reports can be reordered, duplicated, late or stale, but they are always true: e
 exits once. All invariants are checked after every step. At the end, all workflows must be able to finish (L6).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import hypothesis.strategies as st

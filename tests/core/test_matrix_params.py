@@ -1,7 +1,5 @@
 """Test that a `matrix` from parameters compiles to the same tasks as one with the values written out."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

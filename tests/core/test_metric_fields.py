@@ -1,7 +1,5 @@
 """Test how `metrics` is compiled, and which replica's last value an output takes."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that no gang is preempted forever (L7, L8) when tenants with elastic and fixed gangs lend each other GPUs."""
 
-from __future__ import annotations
-
 import pytest
 from support import effort
 

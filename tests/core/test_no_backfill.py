@@ -1,7 +1,5 @@
 """Test that, without backfill, the number of scheduling cycles does not decide whether a gang is overtaken."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, FaultyCluster
 

@@ -1,7 +1,5 @@
 """Test that a gang starts within the documented bound although small jobs never stop arriving (invariant L8)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

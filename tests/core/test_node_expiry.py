@@ -1,7 +1,5 @@
 """Tests that tasks avoid nodes that would expire before they finish, and that `ffd why` explains this."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -1,7 +1,5 @@
 """Tests for node health: quarantine rules, cordon and drain commands, and their effect on scheduling."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

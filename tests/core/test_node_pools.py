@@ -1,7 +1,5 @@
 """Test which pending gangs make a node pool grow."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the override and the history of node problems, and a run's record of its stuck replicas."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The warning that a gang cannot use NVLink between its nodes: when it is shown, and how long it is kept."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.running_gang import FIRST, running, shown
 

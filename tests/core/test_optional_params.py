@@ -1,7 +1,5 @@
 """Test parameters that have a type and may be null."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a probe keeps a user's runs in order where only one of them fits at a time."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the types and size limits of task outputs. An invalid output never affects the others."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

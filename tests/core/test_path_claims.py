@@ -1,7 +1,5 @@
 """Test which active attempts conflict over a path, and what the core stores about a task with secrets."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

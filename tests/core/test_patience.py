@@ -1,7 +1,5 @@
 """Test that gangs which share a deferred search for victims each wait no longer than `patience_ms`."""
 
-from __future__ import annotations
-
 from random import Random
 
 from support import effort

@@ -1,7 +1,5 @@
 """A rank's own exception is shown although another rank's exit, or a timeout, has ended the gang."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

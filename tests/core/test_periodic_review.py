@@ -1,7 +1,5 @@
 """Test that the scheduler forgets no gang that could preempt, and that it rests while nothing changes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

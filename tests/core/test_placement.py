@@ -4,8 +4,6 @@ A placement must be valid and must be found whenever one exists. The fit vectors
 fragmentation must match its definition in the FGD paper.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 from typing import Any

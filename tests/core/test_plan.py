@@ -1,7 +1,5 @@
 """Test that scheduler proposals can be applied in order and do not depend on the hash seed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

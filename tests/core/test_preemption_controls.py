@@ -1,7 +1,5 @@
 """Test the settings that restrict or extend preemption, and how GPU models affect shares and placement."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that preemption by priority respects the reservations of gangs that are ahead in the queue."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -3,8 +3,6 @@
 In these tests, `lent` is a tenant that borrows capacity. `due` is the tenant or task that is entitled to preempt.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a priority may stop, how the command learns of it, and who may shorten the life of a run."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

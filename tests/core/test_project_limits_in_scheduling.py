@@ -1,7 +1,5 @@
 """Test that backfill, maintenance windows and `ffd why` take a project's maximum run time and priority into account."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 

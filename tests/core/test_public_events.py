@@ -4,8 +4,6 @@ Changing an existing line breaks event consumers. Add a new version in `ffd/view
 adding a type or field, regenerate the file with `FFD_GOLDEN=write`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import get_args

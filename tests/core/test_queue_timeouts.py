@@ -1,7 +1,5 @@
 """Test how duration estimates, `max_parallel` slots and queue timeouts affect pending items."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core import events as ev

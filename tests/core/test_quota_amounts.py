@@ -1,7 +1,5 @@
 """Test how a quota's amounts are read and shown, and the changes that depend on what the user saw."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a gang within its nominal quota keeps its nodes between retries, instead of preempting for each one."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The preview of a quota change names the tasks that the change then stops."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

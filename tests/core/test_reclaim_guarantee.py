@@ -1,7 +1,5 @@
 """Test that a tenant gets its nominal quota back promptly, whenever preempting borrowers can make room for its gang."""
 
-from __future__ import annotations
-
 import pytest
 from support.core.guarantee_worlds import (
     DAY,

@@ -1,7 +1,5 @@
 """Check which gang a fully covered gang reclaims from when the running gangs differ in cover."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core.commands import SetQuota

@@ -1,7 +1,5 @@
 """Test that a failed gang keeps its place on a busy cluster, and only for as long as it should (invariant L9)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy

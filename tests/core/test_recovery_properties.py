@@ -1,7 +1,5 @@
 """Test recovery holds in random histories in which many gangs fail, save and restart (invariants L6, L7 and L9)."""
 
-from __future__ import annotations
-
 import inspect
 from collections import deque
 from random import Random

@@ -1,7 +1,5 @@
 """Test manual retries in a workflow that is still running."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the `Restart` command on the pipeline prepare -> train -> evaluate, with other work always pending."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test which hosts the jobs of a batch system exclude because they rest."""
 
-from __future__ import annotations
-
 from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, USERS, FaultyCluster
 
 from ffd.core.commands import Cordon

@@ -1,7 +1,5 @@
 """Test the evidence that raises a doubt at a submission and at a replica's exit, and the healthy cases beside it."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that `ffd retry --continue` resumes every item of a task from its checkpoints, or changes nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

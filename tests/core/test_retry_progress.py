@@ -1,7 +1,5 @@
 """Test that progress resets the backoff and the limit on infrastructure retries."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core import commands

@@ -1,7 +1,5 @@
 """Test what a manual retry does to params, checkpoints and approvals, and the retry of a single task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

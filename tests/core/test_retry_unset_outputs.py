@@ -1,7 +1,5 @@
 """A retry reruns the successful task that did not set the output for lack of which another task failed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compare the placement of gangs with unequal roles with a brute-force search, which shares no code with it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import combinations_with_replacement, product

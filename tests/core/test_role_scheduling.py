@@ -1,7 +1,5 @@
 """Test gangs with unequal roles together with quotas, backfill, preemption, recovery and autoscaling."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Test that a failed gang gets the same cause, its root cause, in whatever order its reports arrive."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence

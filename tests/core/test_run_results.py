@@ -1,7 +1,5 @@
 """Test a run's results, and the items that stand for the copies of a sub-workflow."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test that allocations and node failures follow the actual placement that a runtime reports."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Place
 from ffd.core.pages import ItemPage

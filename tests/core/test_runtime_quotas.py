@@ -1,7 +1,5 @@
 """Test that node pools grow only within the runtime's own quotas."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

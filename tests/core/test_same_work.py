@@ -1,7 +1,5 @@
 """Test the definition of "the same work", which the cache and `ffd retry --with` share."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

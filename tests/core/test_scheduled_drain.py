@@ -1,7 +1,5 @@
 """Tests for maintenance windows: drains that are scheduled for a later time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Test gang placement, the proposals of a scheduling cycle, and the skipping of blocked shapes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ Every step is checked against the state invariants (`core.invariants`) and the l
 S17). This module also checks that no preemption is futile (L7) and that every workflow eventually ends (L6, L8).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Test that fruitless searches for preemption victims are limited per second, and that no preemption is lost."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Restarts of a service become warnings, and a service that stops answering becomes its gang's cause."""
 
-from __future__ import annotations
-
 import re
 from itertools import permutations
 from types import SimpleNamespace

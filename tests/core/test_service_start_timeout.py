@@ -1,7 +1,5 @@
 """The start timeout of a gang with services: its length, and the replica that its error names."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A task with `checkpoint` keeps its services until its other gang roles have exited."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

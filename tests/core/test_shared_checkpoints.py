@@ -1,7 +1,5 @@
 """Test that a checkpoint directory belongs to one training at a time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

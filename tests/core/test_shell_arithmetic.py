@@ -1,7 +1,5 @@
 """Test that no value of an expression runs a command through Bash arithmetic, and that other scripts still start."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

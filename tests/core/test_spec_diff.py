@@ -1,7 +1,5 @@
 """Test how a retry with an updated workflow file affects results, parameters and attempt numbers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A value that a workflow file repeats is stored once, and reads back unchanged."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """The rules for `inputs`, `store` and `to`: validation, launch requests, the set-up phase, caching and warnings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import anyio

@@ -1,7 +1,5 @@
 """Test state transitions, saving and loading, and memory release."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Test the responses, errors and effect order of `step`, and edge cases that the golden transcripts do not cover."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the feasibility warnings and the expression budget at submission."""
 
-from __future__ import annotations
-
 from ffd.core.commands import Accepted
 from ffd.core.events import TaskEnded
 from ffd.core.reports import InventoryReported

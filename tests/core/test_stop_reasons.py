@@ -1,7 +1,5 @@
 """Every reason for which ffd stops a running task is in the docs, and `ffd why` names it afterwards."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

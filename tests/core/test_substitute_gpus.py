@@ -1,7 +1,5 @@
 """Test which tasks may get another GPU model from a batch system, and how they return to the usual one."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 See `golden/document/use_*` for validation errors and `golden/semantics/use*` for execution transcripts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

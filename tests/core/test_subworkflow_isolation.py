@@ -1,7 +1,5 @@
 """Test that each copy of a sub-workflow has its own run directory, `finally` tasks, state and params."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

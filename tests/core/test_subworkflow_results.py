@@ -1,7 +1,5 @@
 """Test the results that a sub-workflow declares in its top-level `outputs`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

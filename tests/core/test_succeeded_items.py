@@ -1,7 +1,5 @@
 """Tests for `tasks.T.succeeded`, `argmin` and `argmax`, which let a sweep survive its bad trials."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """One team may use a whole shared limit, but cannot keep another team from its share."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

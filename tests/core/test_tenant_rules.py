@@ -1,7 +1,5 @@
 """Tests for a project's maximum priority and run time, fair share between users, and implicit sub-projects."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

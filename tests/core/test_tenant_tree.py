@@ -1,7 +1,5 @@
 """Test the tenant tree's incremental counters against a model that recomputes every total."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hypothesis.strategies as st

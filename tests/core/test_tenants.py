@@ -1,7 +1,5 @@
 """Test tenant and quota commands: validation, enforcement, live changes and restarts (S6, S7, S17, S22)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that recovery is limited by the time without progress, and that a gang leaves a node that keeps failing it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the classes of unallocated GPUs, the views of reserved GPUs, and who learns which names from them."""
 
-from __future__ import annotations
-
 import json
 import random
 

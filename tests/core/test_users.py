@@ -1,7 +1,5 @@
 """The users of one project share it fairly, and a priority does not destroy a colleague's unsaved work."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Send arbitrary text and floats through parameters, items and outputs into real shells, files and CSV."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Test the status views and the explanations of why a task is pending or has ended."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """A task's result is whole, or the task fails with its artifacts kept and without an automatic retry."""
 
-from __future__ import annotations
-
 import itertools
 import json
 

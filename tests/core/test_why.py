@@ -1,7 +1,5 @@
 """Test that `ffd why` is accurate, has no side effects, respects permissions and suggests changes that work."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

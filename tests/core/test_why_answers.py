@@ -4,8 +4,6 @@ The rule: the first sentence fits on one 80-column line, the second says when, a
 action, and no line repeats another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """`ffd why`, the queue and the preview of a drain for gangs with roles."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core.model import Node

@@ -3,8 +3,6 @@
 Every task runs for exactly its declared time and nothing new arrives, so a forecast has no excuse for being wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

@@ -1,7 +1,5 @@
 """Test that a brief `ffd why` has the cause of the full one, and that a search in steps finds the same suggestions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The `ffd quota set` command that `ffd why` prints for a multi-node gang does start that gang."""
 
-from __future__ import annotations
-
 import shlex
 from random import Random
 

@@ -1,7 +1,5 @@
 """Test a task's work queue in the workflow train -> infer -> merge, with simulated workers that record results."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 

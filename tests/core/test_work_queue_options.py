@@ -1,7 +1,5 @@
 """Test a work queue with bad values, spare workers, `retry.window`, and items that are trials."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test which checkpoints and artifacts a repeat shares with an earlier run."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the outputs `NAME_min` and `NAME_max`, and the answers of `why` about a sweep, with real tasks."""
 
-from __future__ import annotations
-
 import pytest
 from support.web import web_daemon
 from support.web.web_daemon import request

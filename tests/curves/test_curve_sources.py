@@ -1,7 +1,5 @@
 """Test the reading of event files and log lines. An output has the last value that the program wrote, or none."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

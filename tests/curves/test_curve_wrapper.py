@@ -1,7 +1,5 @@
 """Run the task wrapper with `metrics` as a pod does, from the SDK's archive, while no daemon takes its points."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

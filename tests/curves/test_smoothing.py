@@ -1,7 +1,5 @@
 """Test that smoothing agrees with TensorBoard's definition on all points, also after downsampling."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """The reader ends normally when the task wrapper is stopped before it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 

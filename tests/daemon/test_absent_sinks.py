@@ -1,7 +1,5 @@
 """Test the gaps of a sink that is left out of the settings while retention runs."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.fake_broker import HOUR_S, Broker, daemon_of, finish, status

@@ -1,7 +1,5 @@
 """Test `after` where it meets retries, timeouts, restarts, deletion, the archive, projects and idempotency keys."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

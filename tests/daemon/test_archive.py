@@ -1,7 +1,5 @@
 """Test the archive and the log shipper in a daemon on virtual time."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Test the warnings of training that needs attention, in a daemon on virtual time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

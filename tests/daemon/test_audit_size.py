@@ -1,7 +1,5 @@
 """Tests for what keeps the audit log small: the bound on refusals, and retention."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Test that the controller's batches grow under pressure."""
 
-from __future__ import annotations
-
 import time
 
 import anyio

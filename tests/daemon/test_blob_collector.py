@@ -1,7 +1,5 @@
 """Test garbage collection of blobs in virtual time, including its races with requests, commits and crashes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 from random import Random

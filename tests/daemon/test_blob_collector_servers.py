@@ -1,7 +1,5 @@
 """Test garbage collection of blobs with real tasks, a Postgres store and an S3 bucket."""
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """An expiring certificate is announced 30 days ahead."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """Test waits for several runs, and `ffd set RUN after=` and `description=`."""
 
-from __future__ import annotations
-
 from random import Random
 
 import anyio

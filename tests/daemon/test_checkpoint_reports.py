@@ -1,7 +1,5 @@
 """Test the task wrapper's reports for `checkpoint.each`, in a daemon on virtual time."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.world import World, lasting, leader_term, run, submit

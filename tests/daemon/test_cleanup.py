@@ -1,7 +1,5 @@
 """Test that only a daemon that knows the policy deletes, that deleting needs no space, and that every TTL holds."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """Test how daemons record the whole cluster's GPU-hours, and report a stalled cluster, in virtual time."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """A submission warns about an `rm` with a substitution in its arguments."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the fully assembled daemon over a real socket: startup, shutdown, standby and startup errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

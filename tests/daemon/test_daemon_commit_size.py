@@ -1,7 +1,5 @@
 """Test that the inbox spreads large inputs over several commits."""
 
-from __future__ import annotations
-
 import anyio
 import anyio.lowlevel
 from msgspec.structs import replace

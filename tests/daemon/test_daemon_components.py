@@ -1,7 +1,5 @@
 """Test small daemon components (failpoints, batching, backoff, logging, retention, fsck) and package-wide rules."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import errno

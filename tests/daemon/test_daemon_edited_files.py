@@ -1,7 +1,5 @@
 """Test the check that keeps the results of edited `cache.files` out of the cache."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

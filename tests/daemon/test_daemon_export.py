@@ -1,7 +1,5 @@
 """Test the relay in real daemons on a virtual clock, against a fake broker with seeded faults."""
 
-from __future__ import annotations
-
 import math
 from copy import deepcopy
 from random import Random

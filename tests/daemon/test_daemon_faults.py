@@ -1,7 +1,5 @@
 """Test the daemon's guarantees under store failures, lease loss and internal errors (S1, S12, S13, L5, R6)."""
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Awaitable, Callable

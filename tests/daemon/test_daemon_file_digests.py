@@ -1,7 +1,5 @@
 """Test which changes affect the digests of the files listed in `cache.files`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

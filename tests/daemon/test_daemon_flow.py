@@ -1,7 +1,5 @@
 """Test submit, read, cancel, retry, restart and adoption on a daemon with a memory store and a virtual cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the inbox: ordering, size limits and responses to waiting callers."""
 
-from __future__ import annotations
-
 import anyio
 import anyio.lowlevel
 import pytest

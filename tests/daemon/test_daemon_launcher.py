@@ -1,7 +1,5 @@
 """Test the launcher: per-attempt ordering, the concurrency limit, non-blocking retries and the lease check."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 

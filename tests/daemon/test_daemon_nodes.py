@@ -1,7 +1,5 @@
 """Test cordon, drain and quarantine through a complete daemon, including across restarts."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

@@ -1,7 +1,5 @@
 """Test records against a dictionary, across restarts, and with a store that cannot read ranges."""
 
-from __future__ import annotations
-
 from random import Random
 
 import anyio

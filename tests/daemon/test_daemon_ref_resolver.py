@@ -1,7 +1,5 @@
 """Test how references to live and ended workflows are resolved, and the errors for unknown or ambiguous ones."""
 
-from __future__ import annotations
-
 import pytest
 from support.daemon.world import World, ended, lasting, run, submit
 

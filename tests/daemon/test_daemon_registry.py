@@ -1,7 +1,5 @@
 """Test plugin lookup by name and constructor argument injection, including from a source tree."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the response to a submission whose idempotency key has been used before."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from msgspec.structs import replace

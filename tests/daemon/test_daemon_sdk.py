@@ -1,7 +1,5 @@
 """Test the engine calls that tasks make: inputs, outputs, checkpoints, heartbeats and barriers."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.running_task import running

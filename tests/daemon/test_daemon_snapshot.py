@@ -4,8 +4,6 @@ Predicted start times must match the actual ones. The daemon is real, but uses t
 a virtual clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

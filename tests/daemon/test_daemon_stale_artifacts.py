@@ -1,7 +1,5 @@
 """Test the detection of cached results whose artifacts were deleted or modified."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A running daemon reports a failing store as degraded, and recovers by itself."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, ended, lasting, run, submit, task

@@ -3,8 +3,6 @@
 The main property is invariant S13: no daemon starts an effect once another daemon has taken the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test that timers fire once, in order and by monotonic time, and that they can be rescheduled or cleared."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

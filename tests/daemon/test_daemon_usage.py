@@ -1,7 +1,5 @@
 """Test that usage totals outlive their workflows and the daemon that recorded them."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Events arrive once, in order and in whole commits. A stream is resumable and mar
 watched workflow or projects (S23).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import anyio

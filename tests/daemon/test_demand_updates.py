@@ -1,7 +1,5 @@
 """The runtime hears of a change in demand even if the change commits nothing, such as a new list of node pools."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.world import World, leader_term, run, submit, task

@@ -1,7 +1,5 @@
 """Test, in virtual time, that the `ffd demo` cluster starts busy, is deterministic and does not grow without bound."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The daemon warns before its disk is full, and measuring runs never holds it up."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """A check for edits reads a file only if its status has changed, and still notices every edit."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Test that `ffd fsck` finds no error in a store, whichever workflows retention has removed."""
 
-from __future__ import annotations
-
 from random import Random
 
 import anyio

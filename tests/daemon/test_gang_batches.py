@@ -1,7 +1,5 @@
 """Test that batching a large gang's reports saves commits, but delays no decision and changes no event."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from unittest.mock import Mock

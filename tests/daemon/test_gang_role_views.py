@@ -3,8 +3,6 @@
 The service comes first in the file, so that no result can rely on rank 0 or on the request of the first replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 

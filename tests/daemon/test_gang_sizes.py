@@ -1,7 +1,5 @@
 """Test what a daemon reports about gangs that are larger than its current nodes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from tempfile import TemporaryDirectory

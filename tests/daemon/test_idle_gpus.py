@@ -4,8 +4,6 @@ The rule under test: an attempt is stopped only after a warning, and only if eve
 exited was measured idle for the whole period, while its program was running and one daemon was the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

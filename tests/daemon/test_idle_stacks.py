@@ -1,7 +1,5 @@
 """The idle timeout's stack record never prevents a stop, delays it beyond its limit, or reorders effects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Test that a list of workflows can include their outputs, whether they are running, finished or archived."""
 
-from __future__ import annotations
-
 import anyio
 from support.daemon.archive_site import ARCHIVE, Site, without_threads  # noqa: F401
 from support.daemon.world import ended, lasting, run, submit

@@ -1,7 +1,5 @@
 """Test `ffd fsck` on the store of a running daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

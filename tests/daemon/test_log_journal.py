@@ -1,7 +1,5 @@
 """Test that slow logs and series share requests, and lose no more than one round when their leader is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import random

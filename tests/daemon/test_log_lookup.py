@@ -1,7 +1,5 @@
 """An item's attempts and a run's last events agree with a replay of the event log, and cost far less."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

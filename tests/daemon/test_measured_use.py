@@ -1,7 +1,5 @@
 """Test what the daemon makes of samples: current values, stored summaries and series, and what they must not affect."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which files and variables ffd takes a task's command to read."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd._portable.command_words import parse_command, without_outputs

@@ -1,7 +1,5 @@
 """Test the values of the dashboard's overview and GPU map, and who can see them."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import anyio

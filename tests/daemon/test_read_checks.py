@@ -1,7 +1,5 @@
 """Recorded reads survive a restart and stay within their limits, and their check survives files that block."""
 
-from __future__ import annotations
-
 import os
 import threading
 

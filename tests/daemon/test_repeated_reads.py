@@ -1,7 +1,5 @@
 """Test that the requests which an open web page repeats do not read the same data from the store again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

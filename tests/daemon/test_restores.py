@@ -1,7 +1,5 @@
 """Test that no identity is used twice after a restore, in a daemon on virtual time."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests that retention clears any backlog in one sweep, and that a hold delays it."""
 
-from __future__ import annotations
-
 import anyio
 import msgspec
 import pytest

@@ -1,7 +1,5 @@
 """Compare runs in a daemon on virtual time: the archive, GPU models, and the limits for large runs."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

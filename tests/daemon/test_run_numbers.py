@@ -1,7 +1,5 @@
 """Test that workflow names leave memory, and still keep their run numbers and resolve."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

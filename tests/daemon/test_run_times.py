@@ -1,7 +1,5 @@
 """Test that an attempt is charged only while it ran, through outages and steps of the clock, in virtual time."""
 
-from __future__ import annotations
-
 import random
 
 import anyio

@@ -1,7 +1,5 @@
 """Test the dashboard's list of runs."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import anyio

@@ -3,8 +3,6 @@
 The daemons' settings name the runtime, but the virtual one runs the tasks.
 """
 
-from __future__ import annotations
-
 import json
 
 import anyio

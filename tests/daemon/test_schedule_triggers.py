@@ -1,7 +1,5 @@
 """Test schedules with `on` in virtual time. The rule: each success starts exactly one run, which comes after it."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 from unittest.mock import AsyncMock, patch

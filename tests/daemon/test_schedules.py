@@ -1,7 +1,5 @@
 """Test schedules on a real daemon in virtual time. The rule: each scheduled time starts at most one workflow."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from random import Random

@@ -1,7 +1,5 @@
 """Tests for buffering, storing, joining, downsampling and shipping metric series."""
 
-from __future__ import annotations
-
 import math
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the daemon reads a service's report of a restart, and finds the error in its log."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A slow commit is reported after its own time limit, and a shutdown waits for it only for a limited time."""
 
-from __future__ import annotations
-
 import contextlib
 
 import anyio

@@ -1,7 +1,5 @@
 """The search for source files, and the store of their text."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

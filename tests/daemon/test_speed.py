@@ -1,7 +1,5 @@
 """Test the seconds per step, and the warning about a restart that runs the same steps more slowly."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable

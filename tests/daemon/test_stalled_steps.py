@@ -1,7 +1,5 @@
 """Test `timeout.step` and the warning about NaN, in a daemon on virtual time."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Test tags, and whose run a name selects, where they meet retention, restarts, roles and concurrent requests."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Test that `ffd why` and `ffd describe` show when a running task last logged or reported progress."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

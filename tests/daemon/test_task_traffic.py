@@ -1,7 +1,5 @@
 """Test how the daemon paces progress reports, and how it holds the long polls of tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Test the values of the metrics by tenant, their limit and who can see them."""
 
-from __future__ import annotations
-
 import math
 
 import anyio

@@ -1,7 +1,5 @@
 """`TreeSize` agrees with `du`, and says when it has not seen everything."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import os

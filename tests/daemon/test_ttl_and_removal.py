@@ -1,7 +1,5 @@
 """Test `ffd set RUN ttl=` and `ffd rm` where they meet roles, the archive, sinks, retries and crashes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

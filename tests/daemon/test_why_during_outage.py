@@ -1,7 +1,5 @@
 """`ffd why` answers at once with the cause of a store outage, however the workflow is named."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, lasting, submit

@@ -1,7 +1,5 @@
 """Test that a full `why`, the overview and the metrics let other work run, and survive what that work changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from unittest.mock import patch

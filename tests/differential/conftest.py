@@ -1,7 +1,5 @@
 """Share one real daemon between the differential tests."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test on a real daemon that a reader gets the artifact that was registered, or fails and names the path."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

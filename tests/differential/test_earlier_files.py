@@ -1,7 +1,5 @@
 """Test on a real daemon that a directory artifact has nothing from another run, and that no file is lost for it."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import sys

@@ -6,8 +6,6 @@ data. There are two exceptions, and each needs its doubt: the user agreed to kee
 Runs wait for an approval, so that only one at a time writes to the directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

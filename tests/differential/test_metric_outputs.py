@@ -1,7 +1,5 @@
 """Test on a real daemon that a program with `metrics` gets the curves and outputs that it would get with the SDK."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

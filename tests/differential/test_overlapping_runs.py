@@ -1,7 +1,5 @@
 """Test that two overlapping runs in one directory each give the outputs that they give alone, or fail clearly."""
 
-from __future__ import annotations
-
 import copy
 from pathlib import Path
 from random import Random

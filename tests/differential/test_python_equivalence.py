@@ -4,8 +4,6 @@ Each generated workflow has two tasks. `produce` returns a directory and reports
 directory. In Python, `.options()` overrides the decorator's fields; in YAML, the task overrides `defaults`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

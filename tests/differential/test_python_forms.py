@@ -1,7 +1,5 @@
 """Check that the forms of results and parameters in a Python workflow give the values of plain Python."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

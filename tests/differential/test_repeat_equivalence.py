@@ -4,8 +4,6 @@ Each seed writes a random project, runs it, and then changes every file and publ
 appends what it saw to its predecessor's text, so the test can compute the expected result without ffd.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test on a real daemon that a retry warns about its parameters as a submission does."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -7,8 +7,6 @@ The rows `assigned`, `venv-assigned` and `saving-argument` show why ffd sets a T
 commands start. If Slurm's signal ends the shell at once, as in the column `plain`, the program loses its save.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Check that a task gets the packages that plain uv installs for its project, before and after an edit."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

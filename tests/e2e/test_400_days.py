@@ -1,7 +1,5 @@
 """Live with a real daemon for 400 days: a model goes only if someone asked, and a period keeps the daemon bounded."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -4,8 +4,6 @@ The daemons share Postgres and run pods on the fake Kubernetes cluster, which ha
 evaluates both the plain rules and the Helm chart's, with each minute shortened to a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Test that a real daemon and task wrapper export the best checkpoint, also when space is short."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Transfer blobs while the daemon is killed, and through a standby."""
 
-from __future__ import annotations
-
 import os
 from contextlib import nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """A training that its budget preempts resumes after a raise, and reaches the result of an undisturbed one."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

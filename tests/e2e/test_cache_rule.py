@@ -1,7 +1,5 @@
 """Under `cache: true`, a changed file runs a task again and is named, and a healthy program runs only once."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A cached result is reused only if the files that its task read and wrote are unchanged."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

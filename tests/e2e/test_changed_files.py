@@ -1,7 +1,5 @@
 """Retries, work queues and cache hits compare a file with the content that the task got."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A relative `checkpoint.path` in a working directory that is new for each attempt, on the local runtime."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

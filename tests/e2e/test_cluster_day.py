@@ -1,7 +1,5 @@
 """Run a small `cluster_day` benchmark, and test that its checks notice a lost or doubled record."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import anyio

@@ -1,7 +1,5 @@
 """Send code to a real daemon over TCP, from the command line and the Python clients."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

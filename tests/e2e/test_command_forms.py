@@ -1,7 +1,5 @@
 """Cross command forms with kinds of edits, in the checks at a launch, a retry, a cache hit and a work queue."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """An error in copying an artifact neither loses the result nor repeats the program, and S3 readers get the artifact."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

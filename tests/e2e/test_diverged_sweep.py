@@ -1,7 +1,5 @@
 """A real program that diverges is reported by every command."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test `checkpoint.each` with a real daemon and real programs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Test database failover with two real Postgres servers: kill the primary and promote the replica."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

@@ -6,8 +6,6 @@
 Each task appends its run, the author of its code and the value of its secret to one ledger.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

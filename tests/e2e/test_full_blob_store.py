@@ -1,7 +1,5 @@
 """An artifact that does not fit in the blob store takes no space, is not lost, and is reported to everyone."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

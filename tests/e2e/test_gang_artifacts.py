@@ -1,7 +1,5 @@
 """A real gang stores its shards once, under the digest that release 0.2.0 gives them, also across a daemon's crash."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

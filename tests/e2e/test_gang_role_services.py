@@ -1,7 +1,5 @@
 """Gangs with roles on the local runtime, with a real daemon: the example, readiness, restarts and artifacts."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The whole program gets its grace period on the local runtime, however it was started and whatever stops it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A hung gang names the awaited rank on the local runtime."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Stop an idle task in a real daemon, with a stand-in for the GPU driver."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

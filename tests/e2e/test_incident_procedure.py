@@ -1,7 +1,5 @@
 """Run the manual's procedure for an incident on nodes that already have a cordon, a quarantine or a scheduled drain."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

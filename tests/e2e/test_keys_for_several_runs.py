@@ -1,7 +1,5 @@
 """One idempotency key covers a command for several runs: each run changes once."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

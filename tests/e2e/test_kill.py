@@ -1,7 +1,5 @@
 """Kill the daemon repeatedly under load, and check that running tasks are adopted and every task runs exactly once."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Test with real stores that large submissions never cost the daemon its leadership."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the launchers on the local runtime with stand-ins for Ray and MPI, and the rendezvous that they use."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

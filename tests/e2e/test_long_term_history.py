@@ -1,7 +1,5 @@
 """Read cold logs and the archive as a user does, from a real daemon that is killed along the way."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

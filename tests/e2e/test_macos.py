@@ -1,7 +1,5 @@
 """What ffd does on macOS, as far as `macos_simulation` can show it on Linux."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """Measure an unchanged program on the local runtime, with a stand-in for the GPU driver."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

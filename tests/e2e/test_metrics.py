@@ -1,7 +1,5 @@
 """Report points from real tasks to a real daemon, and read them with the CLI, HTTP and the Python client."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

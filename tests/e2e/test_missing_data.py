@@ -1,7 +1,5 @@
 """Lose logs, curves, events and artifacts in each way, and check that commands say so and fail."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

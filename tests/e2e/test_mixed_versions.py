@@ -1,7 +1,5 @@
 """A daemon of an earlier release and a current one share a Postgres database without deposing each other."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test the limit on open files of a real daemon and its tasks."""
 
-from __future__ import annotations
-
 import resource
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that restored backups, store switches and configuration errors never corrupt results or leak the password."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

@@ -1,7 +1,5 @@
 """An artifact that a filter of the program's output writes is complete when it is stored or checksummed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A personal secret reaches only code that its owner has chosen, and a project's secret is not replaced unawares."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

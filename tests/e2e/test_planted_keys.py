@@ -1,7 +1,5 @@
 """A value that reaches a local task by any route appears only in the places that `ALLOWED` lists."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The victim sees the notice through `should_stop` and saves a checkpoint during i
 resumes from that checkpoint.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recover a gang whose program does not import ffd, in a real daemon."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test the alert rules with promtool, and the dashboard's queries on a real Prometheus that scrapes a real daemon."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

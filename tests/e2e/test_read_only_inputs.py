@@ -1,7 +1,5 @@
 """Read-only inputs on the local runtime, with a real daemon."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import shutil

@@ -1,7 +1,5 @@
 """Cached programs that use Hydra, Lightning and Hugging Face run once, and again after their files change."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A program with real PyTorch data loader workers finishes its step and saves when it is stopped."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

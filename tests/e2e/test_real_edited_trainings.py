@@ -1,7 +1,5 @@
 """Queued trainings with Hydra, Lightning and Transformers run the code and settings that were submitted."""
 
-from __future__ import annotations
-
 import pytest
 from support.e2e import edited_trainings
 from support.e2e.staging import daemon

@@ -1,7 +1,5 @@
 """The commands of batch-inference.md give the model's own vectors, in a shared directory and in a bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test `checkpoint.each` with the real Accelerate and DeepSpeed, and `read_only` with the real `datasets`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

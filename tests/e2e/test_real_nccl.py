@@ -1,7 +1,5 @@
 """Each fault gets the right cause with each version of PyTorch's real NCCL backend (see `hang_cases`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The CLI, the Python client and tasks reach a real daemon through nginx, with TLS and a path prefix."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import json

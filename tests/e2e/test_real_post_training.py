@@ -1,7 +1,5 @@
 """The recipes of post-training.md work: real TRL beside `transformers serve`, and a stand-in for vLLM on two nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The Python guide's scikit-learn search works through a daily loop in a shell, under pytest and in a notebook."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

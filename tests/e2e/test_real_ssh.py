@@ -1,7 +1,5 @@
 """`ffd ssh-proxy` between the real OpenSSH client and a daemon with the local runtime."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

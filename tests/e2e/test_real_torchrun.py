@@ -1,7 +1,5 @@
 """The real torchrun starts an unchanged DDP program in a gang on the local runtime."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

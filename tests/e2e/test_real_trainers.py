@@ -4,8 +4,6 @@ The workflows, the Trainer's script and the commands come from the pages. `test_
 not depend on the program: that the gang keeps its nodes on a full cluster, and replaces a node that keeps failing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

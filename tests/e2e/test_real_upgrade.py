@@ -1,7 +1,5 @@
 """A personal daemon of the last release, on its own Python, is upgraded with the commands of the manual."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator

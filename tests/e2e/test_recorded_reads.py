@@ -1,7 +1,5 @@
 """A cached task runs again exactly if a file has changed that the task's Python processes read."""
 
-from __future__ import annotations
-
 import compileall
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Delete and keep real runs: with the commands, and in random order on a daemon that is killed along the way."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Read and repeat runs that an earlier release stored, that a backup restored, or that the archive holds."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read and repeat runs on a real daemon, with a test for each kind of run and each kind of caller."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

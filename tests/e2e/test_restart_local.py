@@ -1,7 +1,5 @@
 """Restart real processes from the command line and from Python."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test restores with the database's own tools, on real daemons with the local runtime."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The commands that take `--role`, and the SDK calls that depend on the gang role, with the local runtime."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

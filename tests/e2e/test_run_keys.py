@@ -1,7 +1,5 @@
 """A key that is passed with --env belongs to the run, its retries and its submitter's repeats."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

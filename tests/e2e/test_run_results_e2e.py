@@ -1,7 +1,5 @@
 """Read a real run's results and the copies of its sub-workflow, from Python and with the CLI."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -1,7 +1,5 @@
 """`ffd schedule` stores a workflow, shows it and starts it by name, with a real daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 

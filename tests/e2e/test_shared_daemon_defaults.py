@@ -1,7 +1,5 @@
 """Test what a daemon does by default once it has tokens, and so other users."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

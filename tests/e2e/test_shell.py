@@ -1,7 +1,5 @@
 """`ffd shell` against a real daemon with the local runtime."""
 
-from __future__ import annotations
-
 import sys
 
 import anyio

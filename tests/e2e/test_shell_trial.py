@@ -1,7 +1,5 @@
 """`ffd shell -- COMMAND` against a real daemon whose GPUs are all taken."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

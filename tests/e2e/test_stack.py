@@ -1,7 +1,5 @@
 """`ffd stack` and the idle timeout's stack record, with a real daemon and the local runtime."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The task wrapper on the local runtime, with a real daemon: code, inputs, stored artifacts, gangs and signals."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

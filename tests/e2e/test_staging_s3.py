@@ -1,7 +1,5 @@
 """Inputs from S3 and artifacts with `to`, on a real object storage server."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

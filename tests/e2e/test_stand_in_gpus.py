@@ -1,7 +1,5 @@
 """Use the command line, the real `deepspeed` launcher and `./dev test-gpu` on a stand-in machine with four GPUs."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

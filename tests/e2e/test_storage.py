@@ -1,7 +1,5 @@
 """Space can be seen and freed, with a real daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 

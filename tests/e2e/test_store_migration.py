@@ -1,7 +1,5 @@
 """Test `ffd store copy` from SQLite to Postgres and back while tasks keep running."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that the warnings about other tools' habits reach the user, and agree with what tasks really get."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A job without `code` runs the code and settings that were submitted, in the user's directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

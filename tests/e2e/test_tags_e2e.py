@@ -1,7 +1,5 @@
 """Tags and names on real daemons: in each interface, and through a failover, a backup and a restore."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import sys

@@ -4,8 +4,6 @@ The two daemons share a Postgres database. They also share a machine and a state
 processes.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections import Counter

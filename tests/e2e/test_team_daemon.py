@@ -1,7 +1,5 @@
 """Test secrets, submissions from a task and cached artifacts on a real daemon that team members reach with tokens."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

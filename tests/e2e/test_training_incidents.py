@@ -1,7 +1,5 @@
 """A DDP program under the real torchrun survives the common incidents (see `incident_scenario`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import anyio

@@ -1,7 +1,5 @@
 """A real daemon notices a hang that keeps printing, and a checkpoint that was left in the project."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

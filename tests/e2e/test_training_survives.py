@@ -1,7 +1,5 @@
 """Test that a training run survives many failures on the local runtime (see `training_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`ffd schedule set --on` with real daemons: each success starts one run, through kills and a restore."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """Test the search for the files that a cached task reads although its key leaves them out."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Get the files of running, failed, timed-out and cancelled tasks with `ffd cp` and `store_on_failure`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Running tasks survive an in-place upgrade of ffd."""
 
-from __future__ import annotations
-
 import json
 import os
 import pkgutil

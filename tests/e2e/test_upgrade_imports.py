@@ -8,8 +8,6 @@ If this test fails, define the new name in a new module. `ffd.sdk.pinning` prote
 imported `ffd.sdk`.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """Restarts and hangs of services on the local runtime (see `service_scenario`)."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

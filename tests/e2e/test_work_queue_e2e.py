@@ -1,7 +1,5 @@
 """Take real workers through a killed daemon, a killed worker, a bad value, edits and a new model."""
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

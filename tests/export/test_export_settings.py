@@ -1,7 +1,5 @@
 """Test the `[export]` settings, and that they never reveal credentials."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Test how the webhook and OTLP sinks treat responses, and the export commands with a real daemon."""
 
-from __future__ import annotations
-
 import json
 import math
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Test each sink against its real server, with TLS and a password where the server has them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Test server URLs and the shared ClickHouse connection."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 from support.servers.lifecycle import free_ports

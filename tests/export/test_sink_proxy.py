@@ -1,7 +1,5 @@
 """Test that the webhook and OTLP sinks reach HTTP and HTTPS servers through a proxy, and only if a setting says so."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl

@@ -13,8 +13,6 @@ Each file describes a scenario, followed by its output under `expected:`. To reg
     ask: [{why: one.1/a}, {why: one.1/a, what_if: [gpus=4]}, {why: one.1/a, sees: [p]}]
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 

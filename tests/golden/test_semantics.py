@@ -20,8 +20,6 @@ changed line against the rules before you commit it.
       then: [{2s: cancel}, {3s: retry}]       # later actions; see ACTIONS
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `./dev test-binary` builds the executable and runs these tests.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

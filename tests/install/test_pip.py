@@ -1,7 +1,5 @@
 """Installing with pip, from the compiled wheel and from a git URL. `./dev test-binary` runs these tests."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

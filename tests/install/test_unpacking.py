@@ -1,7 +1,5 @@
 """The script at the start of the single executable, packed with a small stand-in for Python."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The plain wheel, from which the compiled wheel, the executable and the image take their files."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`ffd run` and `ffd shell` while their daemon cannot be reached. The limits are shortened."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from types import SimpleNamespace

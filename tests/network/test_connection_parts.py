@@ -1,7 +1,5 @@
 """The rules for dead connections that can be checked without waiting for one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

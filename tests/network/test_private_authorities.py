@@ -1,7 +1,5 @@
 """ffd's clients accept a private CA without the extensions that Python demands by default, and still verify it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Two daemons behind one DNS name, of which the first has lost its database."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import closing

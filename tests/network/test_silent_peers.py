@@ -4,8 +4,6 @@ Where the library allows, a case connects by a name whose first address is dead.
 the product's real limits, except that those of a minute or more in `tcp` are shortened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

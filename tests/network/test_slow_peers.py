@@ -1,7 +1,5 @@
 """Requests that must outlast a slow peer, an unanswered try or a silent address. The limits are shortened."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What a notice may quote, and the warning about Slurm's own mail."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """The recipients and the pace of notices: a daemon on a virtual clock, with a real SMTP server."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections import Counter

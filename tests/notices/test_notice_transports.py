@@ -1,7 +1,5 @@
 """The mail transport against a real SMTP server, Slack's against a stand-in, and the settings of both."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

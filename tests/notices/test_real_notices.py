@@ -1,7 +1,5 @@
 """Notices from real daemons and tasks, asked for through each client."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Fixtures for the single sign-on tests."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from tempfile import TemporaryDirectory

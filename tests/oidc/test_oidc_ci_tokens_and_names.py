@@ -1,7 +1,5 @@
 """Token files, and what the commands tell single sign-on users about their names and roles."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """`ffd exec` with a saved login, against a real daemon and a fake issuer whose tokens expire in real time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

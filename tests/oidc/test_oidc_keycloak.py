@@ -1,7 +1,5 @@
 """Both login flows, refresh, logout and key rotation against a real Keycloak."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """`ffd login`, token refresh and long-lived clients, against a real daemon and a fake issuer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import stat

@@ -1,7 +1,5 @@
 """Both login flows, both kinds of token, refresh and UserInfo against the real `oidc-provider`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

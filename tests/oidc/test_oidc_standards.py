@@ -1,7 +1,5 @@
 """What the standards allow a provider to do differently from Keycloak, against a fake issuer."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

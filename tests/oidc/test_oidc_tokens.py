@@ -1,7 +1,5 @@
 """Token verification: bad tokens, names, bindings, key rotation and outages of the issuer."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

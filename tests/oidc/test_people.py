@@ -1,7 +1,5 @@
 """Test what happens when people join and leave: blocks, the owners of schedules, and display names."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

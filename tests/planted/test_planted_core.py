@@ -1,7 +1,5 @@
 """Check that the tests detect each bug planted in the core."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

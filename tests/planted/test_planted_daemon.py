@@ -1,7 +1,5 @@
 """Check that the simulation or a daemon test detects each bug planted in the daemon."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Check that the planted bugs still match the source. Unlike the mutation tests, this is part of the default run."""
 
-from __future__ import annotations
-
 from support.planted import core_bugs, daemon_bugs, placement_bugs
 from support.planted.planting import ROOT
 

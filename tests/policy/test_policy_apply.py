@@ -1,7 +1,5 @@
 """Apply random policies to a real daemon, between random commands. The rule: the result depends only on the file."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Test `ffd policy` against a real daemon, as its users run it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

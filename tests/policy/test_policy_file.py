@@ -1,7 +1,5 @@
 """Test the syntax of policy files, their errors and their JSON Schema."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

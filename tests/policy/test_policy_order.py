@@ -1,7 +1,5 @@
 """Test the order of a policy's edits. The rule: in between, no project may use more than both policies allow."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

@@ -4,8 +4,6 @@ The proxy cuts the connection the first time that it sees a message, and loses t
 therefore gets one message further. The workload repeats until it produces no new message.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable

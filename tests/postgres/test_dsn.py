@@ -1,7 +1,5 @@
 """Connection strings mean to ffd what they mean to libpq, or are rejected with the name of the option."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from urllib.parse import parse_qsl, quote, urlsplit

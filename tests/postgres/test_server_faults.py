@@ -1,7 +1,5 @@
 """The Postgres store on servers that fail over, stall, replicate, and are administered by someone else."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

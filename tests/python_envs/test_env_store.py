@@ -1,7 +1,5 @@
 """Share environments between real processes: one build, no half-built environment, and eviction."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -1,7 +1,5 @@
 """The files that a task's own Python runs keep to the syntax of Python 3.9."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tomllib

@@ -1,7 +1,5 @@
 """An index whose URL is the submitter's key selects the lock, although its login stays out of the run."""
 
-from __future__ import annotations
-
 import base64
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The store of read-only inputs, with real processes that are killed and files that are changed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

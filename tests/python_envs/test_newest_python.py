@@ -1,7 +1,5 @@
 """Run tasks on Python 3.15, which is newer than ffd's own Python and has syntax that ffd cannot parse."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

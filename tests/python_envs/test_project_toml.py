@@ -1,7 +1,5 @@
 """Read uv's settings from any valid TOML, also in the standalone SDK, and tolerate invalid files."""
 
-from __future__ import annotations
-
 import base64
 import subprocess
 import sys

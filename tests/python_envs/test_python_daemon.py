@@ -1,7 +1,5 @@
 """Run tasks with a `python` field on a real daemon, with a mirror in a local directory."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

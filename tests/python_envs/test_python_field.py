@@ -1,7 +1,5 @@
 """Compile the `python` field, and run the added resolver tasks on the simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

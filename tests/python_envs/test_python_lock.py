@@ -1,7 +1,5 @@
 """Resolve requirements and build environments with the real uv."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The stand-in for the GPU driver, which the processes that a test starts find through their variables."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """Test how GPUs, control groups and processes are measured, and how samples are merged and handed to the sidecar."""
 
-from __future__ import annotations
-
 import os
 import random
 import select

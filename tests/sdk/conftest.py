@@ -1,7 +1,5 @@
 """Shared fixtures for the SDK tests."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that a Python workflow compiles to the same spec as its YAML, and that mistakes name their line."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Test uploads and downloads of files and trees, against blobs in a dictionary."""
 
-from __future__ import annotations
-
 import builtins
 import errno
 import json

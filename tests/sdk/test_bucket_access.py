@@ -1,7 +1,5 @@
 """Test the check of an artifact's bucket that runs before the program."""
 
-from __future__ import annotations
-
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 

@@ -1,7 +1,5 @@
 """`ffd why` names the edit that made a cached Python task run again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

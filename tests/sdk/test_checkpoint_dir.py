@@ -1,7 +1,5 @@
 """Filling a checkpoint directory, also when the attempt is killed or replaced while it does so."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from itertools import count

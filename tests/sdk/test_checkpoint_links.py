@@ -1,7 +1,5 @@
 """Test how the task wrapper finds, links and verifies the checkpoints of `checkpoint.each`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

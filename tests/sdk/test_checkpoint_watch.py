@@ -1,7 +1,5 @@
 """Test which files in the checkpoint directory count as progress."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the code snapshot format: packing is deterministic, and no archive can write outside its directory."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

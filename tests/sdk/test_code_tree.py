@@ -1,7 +1,5 @@
 """Tests of which files a code snapshot contains, with real git repositories."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

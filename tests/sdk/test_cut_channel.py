@@ -1,7 +1,5 @@
 """A channel that one call has cut leaves no connection open, although another call was about to connect."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """A result that JSON cannot hold fails its task, which keeps its model and runs again after a correction."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

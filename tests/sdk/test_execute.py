@@ -1,7 +1,5 @@
 """`ffd.execute` runs a workflow without a daemon that was started by hand, and runs can be read without any."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

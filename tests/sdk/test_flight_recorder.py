@@ -1,7 +1,5 @@
 """The task wrapper reads only this attempt's flight recorder dumps, and runs no code from them."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import random

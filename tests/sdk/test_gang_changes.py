@@ -1,7 +1,5 @@
 """Merging the replicas' copies of an artifact gives what they would have made of one shared directory."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

@@ -3,8 +3,6 @@
 The replicas are threads that run the wrapper's code, against blobs in a dictionary.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

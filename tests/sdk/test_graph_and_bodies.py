@@ -1,7 +1,5 @@
 """Test that the graph of a Python workflow and the bodies of its tasks come from the same text."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test that a snapshot's `src/` is importable and hides no library, and that editable installs lead into it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import venv

@@ -1,7 +1,5 @@
 """Test that a local input directory follows a code snapshot's rules for credentials."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

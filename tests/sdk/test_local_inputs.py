@@ -1,7 +1,5 @@
 """Test that a Python workflow's tasks get the content that its local files had at submission."""
 
-from __future__ import annotations
-
 import json
 import re
 import runpy

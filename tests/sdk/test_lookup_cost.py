@@ -1,7 +1,5 @@
 """A lookup in a workflow function examines few elements in Python, and still finds every possible match."""
 
-from __future__ import annotations
-
 import json
 import sys
 import warnings

@@ -1,7 +1,5 @@
 """Secrets in the texts that the SDK shows to a project's readers, such as the values of a work queue."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A link out of an artifact is not followed to a file whose content shows credentials."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

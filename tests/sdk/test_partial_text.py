@@ -1,7 +1,5 @@
 """Test that an operator on an f-string with a placeholder gives what Python gives for the value, or says why not."""
 
-from __future__ import annotations
-
 import gc
 import importlib.util
 import json

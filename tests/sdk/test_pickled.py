@@ -1,7 +1,5 @@
 """Test that `ffd.Pickled` values arrive as in plain calls, and that only their receivers load them."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """Test the search for the files that a command uses."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The wrapper's regular check for unsaved progress, which must warn before a node is lost."""
 
-from __future__ import annotations
-
 import queue
 from pathlib import Path
 from types import SimpleNamespace

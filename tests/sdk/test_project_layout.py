@@ -1,7 +1,5 @@
 """Test Python workflows in a project with a package, reloads, patches and saved files."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

@@ -3,8 +3,6 @@
 To record it again, run `python -m bench hangs record=yes`.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 from functools import cache

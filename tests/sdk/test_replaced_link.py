@@ -1,7 +1,5 @@
 """Saving a directory that has replaced the link to the checkpoint directory."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from itertools import count

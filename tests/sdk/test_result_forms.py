@@ -3,8 +3,6 @@
 `tests/differential/test_python_forms.py` compares their results with those of plain Python.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """Tests for connecting to the daemon over Unix sockets, TCP and TLS, and for standby redirects."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import socket

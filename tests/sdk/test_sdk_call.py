@@ -1,7 +1,5 @@
 """Tests for the arguments, outputs and error messages of `python -m ffd.sdk.call module:function`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

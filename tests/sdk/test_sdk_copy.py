@@ -1,7 +1,5 @@
 """Tests that a copy of the SDK next to a program works without any installed packages."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

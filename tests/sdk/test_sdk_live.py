@@ -1,7 +1,5 @@
 """Tests for SDK calls while the daemon is available."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for retries and local fallbacks when the daemon is down, slow, failing or replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests for how the SDK delivers the points of `ffd.progress`, on both transports."""
 
-from __future__ import annotations
-
 import pytest
 from grpclib.const import Status
 from support.sdk.programs import run_json

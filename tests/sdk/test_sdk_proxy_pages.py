@@ -1,7 +1,5 @@
 """Test that each of the SDK's HTTP clients handles a proxy's responses in the same way."""
 
-from __future__ import annotations
-
 import asyncio
 import socketserver
 import threading

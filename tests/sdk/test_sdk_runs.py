@@ -1,7 +1,5 @@
 """Tests for `ffd.submit` and run handles against a real daemon, from scripts, asyncio, notebooks and tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

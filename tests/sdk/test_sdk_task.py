@@ -1,7 +1,5 @@
 """Tests for the public task API, both blocking and async, inside and outside a task."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Tests for the parts of the SDK that need no daemon: value encoding, the output file and log formatting."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The readiness probes of services, and what `ffd.current` says in a gang role."""
 
-from __future__ import annotations
-
 import queue
 import signal
 import socket

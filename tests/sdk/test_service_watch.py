@@ -1,7 +1,5 @@
 """The task wrapper's watch over a service, and its reports of restarts, with a stand-in for the daemon."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

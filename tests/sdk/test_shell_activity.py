@@ -1,7 +1,5 @@
 """Which foreground jobs keep a shell from being idle, and that an unused shell ends."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

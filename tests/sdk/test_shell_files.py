@@ -1,7 +1,5 @@
 """Loading shell code from `.sh` files."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

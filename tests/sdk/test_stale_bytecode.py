@@ -1,7 +1,5 @@
 """Test Python workflows after an edit that keeps a file's size and the second of its modification."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 To write `subworkflows_8bff57c.json`, run this file as a script with that release.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Test that what works as plain calls gives the same values as typed tasks, and that untyped tasks get warnings."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """The wrapper tells the daemon while it stores artifacts, so that the idle GPUs of an upload do not stop the task."""
 
-from __future__ import annotations
-
 import queue
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Test the SDK's timeout for a single call."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

@@ -1,7 +1,5 @@
 """Test that a Python workflow can be added to another one like a task, and that its parent gets what it returns."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

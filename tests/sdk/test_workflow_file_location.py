@@ -1,7 +1,5 @@
 """Test which workflow files have a directory of their own, to which `code` is relative."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 

@@ -1,7 +1,5 @@
 """Check a budget against an independent count, while daemons crash and take over and a month ends (invariant S31)."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """Run the real daemon in a simulation that injects seeded faults, lets it recover, and checks the invariants."""
 
-from __future__ import annotations
-
 import pytest
 from support import effort
 

@@ -1,7 +1,5 @@
 """Test the simulation engine: ordering of simultaneous events, determinism, effects and resuming from a snapshot."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

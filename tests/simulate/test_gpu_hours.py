@@ -1,7 +1,5 @@
 """Test how a simulation divides the cluster's GPU-hours."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

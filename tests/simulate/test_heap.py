@@ -1,7 +1,5 @@
 """Test the simulator's heap tuning: garbage collector thresholds and transparent huge pages."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import mmap

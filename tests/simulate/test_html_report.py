@@ -1,7 +1,5 @@
 """Test that the HTML report is well formed, loads no external resources and escapes all data."""
 
-from __future__ import annotations
-
 import random
 import re
 import xml.dom.minidom

@@ -3,8 +3,6 @@
 Set FFD_GOLDEN=write to regenerate the expected error output.
 """
 
-from __future__ import annotations
-
 import gzip
 import os
 from collections.abc import Callable

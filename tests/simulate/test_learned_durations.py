@@ -4,8 +4,6 @@ The gang must wait at most twice as long as it would if all durations were known
 bound on the mean: one unexpectedly long job on a reserved node delays the gang under any policy.
 """
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Test the node failures of `ffd simulate`: their rate, their effect on a run, and the options that configure them."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 

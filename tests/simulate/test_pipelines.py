@@ -1,7 +1,5 @@
 """Test forecasts of workflows whose tasks depend on what earlier tasks produce."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run a mixed workload with quotas to completion under each policy preset, checking all invariants."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

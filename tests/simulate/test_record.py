@@ -1,7 +1,5 @@
 """Test simulation statistics (wait times, usage, lost work), and check the aggregates against direct computation."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """Test the `ffd simulate` command: output, exit codes, error messages and Ctrl+C."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

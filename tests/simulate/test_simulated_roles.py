@@ -1,7 +1,5 @@
 """Gangs with roles in `ffd simulate`, in the fit check of `ffd explain`, and in `ffd describe --document`."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """Test the parsing of traces that were written by hand or exported by spreadsheets and other schedulers."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import re

@@ -1,7 +1,5 @@
 """Test how the runtime handles Slurm's answers, with shell scripts in place of Slurm's commands."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

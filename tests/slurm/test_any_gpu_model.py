@@ -1,7 +1,5 @@
 """Test when a job asks for any GPU model, and which hosts it may then get."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

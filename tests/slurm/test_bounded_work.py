@@ -1,7 +1,5 @@
 """Test that the Slurm runtime reads a large job once per round, and that a failing disk holds back no exit."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

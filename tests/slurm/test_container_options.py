@@ -1,7 +1,5 @@
 """Test the options and variables that depend on the container program and on the GPUs' vendor."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

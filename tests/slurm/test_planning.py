@@ -1,7 +1,5 @@
 """Test how the Slurm runtime reads the cluster's description and sizes its jobs."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

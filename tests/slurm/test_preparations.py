@@ -1,7 +1,5 @@
 """Test the preparation of images before their tasks queue."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`sbatch` tasks on a real Slurm with accounting, compared with plain sbatch."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """A task that saves nothing in a whole allocation gets a warning, and one that saves on SIGTERM does not."""
 
-from __future__ import annotations
-
 import pytest
 from support.slurm.slurm_user import slurm_user, until
 

@@ -1,7 +1,5 @@
 """The guide's batch inference runs on a real Slurm (see `inference_scenario`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

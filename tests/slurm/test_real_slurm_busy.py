@@ -1,7 +1,5 @@
 """On a busy or restricted Slurm cluster, a task starts no later and holds no more GPUs than a job of its own."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The properties of the test cluster that the tests of the Slurm runtime rely on."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

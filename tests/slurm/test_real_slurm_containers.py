@@ -1,7 +1,5 @@
 """`image` with a real Apptainer, as the cluster's ordinary user: on the login node alone, and on Slurm."""
 
-from __future__ import annotations
-
 import json
 import sys
 import zipfile

@@ -1,7 +1,5 @@
 """Runs build on each other by name on a real Slurm, and their tasks need no options to keep their work and values."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

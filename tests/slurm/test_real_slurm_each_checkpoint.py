@@ -1,7 +1,5 @@
 """Each checkpoint is scored on a real Slurm (see `evaluation_scenario`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a gang on Slurm starts without the shards of its earlier run."""
 
-from __future__ import annotations
-
 import pytest
 from support.slurm.slurm_user import slurm_user
 

@@ -1,7 +1,5 @@
 """Faults and time limits on a real Slurm. The scenarios mostly wait, so they run at once, each on its own cluster."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """GPU numbers and lost GPUs on a real Slurm, with stand-ins for the GPU driver."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The whole program gets its grace period on a real Slurm, whether ffd or Slurm stops it."""
 
-from __future__ import annotations
-
 import pytest
 from support.e2e.grace_scenario import FORMS, LOADER, check_all_save, loader_protection, write_workflow
 from support.e2e.stateful_loader import stateful_tasks

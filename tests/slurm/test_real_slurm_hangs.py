@@ -1,7 +1,5 @@
 """A hung gang names the awaited rank on a real Slurm (see `hang_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

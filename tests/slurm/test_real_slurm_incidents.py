@@ -1,7 +1,5 @@
 """A training run survives the common incidents on a real Slurm (see `incident_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

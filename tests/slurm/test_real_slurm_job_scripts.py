@@ -1,7 +1,5 @@
 """An existing job script on a real Slurm: the example of "Coming from sbatch", and the other uses of srun."""
 
-from __future__ import annotations
-
 import json
 import re
 

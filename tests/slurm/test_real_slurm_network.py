@@ -1,7 +1,5 @@
 """Silent links between the daemon and its workers lose and double nothing. Slurm and the file system keep working."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from functools import partial
 

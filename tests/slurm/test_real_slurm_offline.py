@@ -1,7 +1,5 @@
 """Python environments on a real Slurm whose compute nodes cannot reach the package index."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 

@@ -1,7 +1,5 @@
 """A one-line sweep on a real Slurm, from a terminal that closes while the trials are queued."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """Each path that a task gets in a variable is usable on a real Slurm. The workflows are those that the kubelets run."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What ffd asks a real Slurm for: any GPU model, no more time than the task's timeout, and AMD's GPUs."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

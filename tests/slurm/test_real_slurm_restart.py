@@ -1,7 +1,5 @@
 """`ffd restart` on a real Slurm."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """A host of a real Slurm that lacks the tasks' mount is left alone, and returns by itself after its repair."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

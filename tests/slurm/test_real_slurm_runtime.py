@@ -1,7 +1,5 @@
 """The runtime conformance suite and the example project on a real Slurm, as an ordinary user."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

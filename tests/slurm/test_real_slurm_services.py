@@ -1,7 +1,5 @@
 """Restarts and hangs of services on a real Slurm (see `service_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

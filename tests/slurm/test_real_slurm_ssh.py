@@ -1,7 +1,5 @@
 """`ffd ssh-proxy` on a real Slurm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

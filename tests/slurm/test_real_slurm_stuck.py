@@ -1,7 +1,5 @@
 """Stops end on a real Slurm although a process cannot be killed. This waits for the real deadline of two minutes."""
 
-from __future__ import annotations
-
 import pytest
 from support.freezer import frozen, needs_freezer
 from support.slurm.slurm_user import slurm_user, until

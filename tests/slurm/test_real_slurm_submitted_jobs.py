@@ -1,7 +1,5 @@
 """On a real Slurm, a task runs what was submitted, or the run says otherwise."""
 
-from __future__ import annotations
-
 import json
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """Two terminals share one temporary daemon on a real Slurm."""
 
-from __future__ import annotations
-
 import pytest
 from support.slurm.slurm_user import slurm_user, until
 

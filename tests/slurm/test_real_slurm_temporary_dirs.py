@@ -1,7 +1,5 @@
 """Tasks that follow each other in one job of a real Slurm do not find each other's temporary files."""
 
-from __future__ import annotations
-
 import pytest
 from support.slurm.slurm_user import slurm_user, until
 

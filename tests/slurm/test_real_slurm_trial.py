@@ -1,7 +1,5 @@
 """`ffd shell -- COMMAND` tries a job that waits for the GPUs of a real Slurm."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

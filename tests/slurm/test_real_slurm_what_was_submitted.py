@@ -1,7 +1,5 @@
 """The row for job scripts in the table of `tests/cli/test_what_was_submitted.py`, and edits behind a cache hit."""
 
-from __future__ import annotations
-
 import os
 import time
 

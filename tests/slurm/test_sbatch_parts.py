@@ -1,7 +1,5 @@
 """How `sbatch` tasks interpret Slurm's answers and files, without a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from random import Random

@@ -1,7 +1,5 @@
 """Test how long the poller waits for sacct's record of a job that the controller has forgotten."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """A task's variables do not depend on whose terminal submitted the Slurm job that it lands in."""
 
-from __future__ import annotations
-
 import random
 
 from ffd.host.variables import inheritable

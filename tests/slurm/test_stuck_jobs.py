@@ -1,7 +1,5 @@
 """Test when the poller gives up a cancelled job that Slurm cannot kill."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Each attempt has its own part of a Slurm job's temporary directories, and ffd deletes only that part."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

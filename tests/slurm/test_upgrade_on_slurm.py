@@ -1,7 +1,5 @@
 """Running tasks and queued jobs survive an in-place upgrade of ffd on a real Slurm."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The copies of ffd from which Slurm's workers run. `test_upgrade_on_slurm` tests them on a real Slurm."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Test when a silent worker loses its lease, on a virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

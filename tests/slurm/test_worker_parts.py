@@ -1,7 +1,5 @@
 """Test the parts of the Slurm runtime that need no cluster: the journal, logs, TLS and the lease."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

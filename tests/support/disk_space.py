@@ -5,8 +5,6 @@ itself stays. pytest's own `tmp_path_retention_policy` removes it, so a later te
 earlier test's processes are still exiting.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

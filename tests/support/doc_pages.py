@@ -1,7 +1,5 @@
 """Run the commands on a page of the documentation."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -11,8 +11,6 @@ A test that depends on the effort needs the marker `scaled`, or only its quick f
 printed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Sequence

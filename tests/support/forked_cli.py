@@ -8,8 +8,6 @@ This file is also the program of the fork server, which reads the name of one re
 standard input, and answers with the command's exit code.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """Make a test's own process unkillable. With version 1 of cgroups, a frozen process does not even react to SIGKILL."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

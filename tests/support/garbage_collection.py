@@ -6,8 +6,6 @@ Each daemon that a test starts freezes the heap again. That would keep the garba
 finished asyncio tasks, which `asyncio.all_tasks` scans whenever a loop closes. So garbage is collected first.
 """
 
-from __future__ import annotations
-
 import gc
 
 gc.set_threshold(50_000, 5, 10)

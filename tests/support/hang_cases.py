@@ -4,8 +4,6 @@ The benchmark and the tests share these cases. A plain gang has three nodes with
 has two nodes with two ranks each.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

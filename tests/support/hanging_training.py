@@ -7,8 +7,6 @@ Rank 0 prints `step N loss X`, and at the end `weights DIGEST`. With DDP and `ch
 NCCL needs GPUs, or `gpus.nccl_pytorch`. The model has no matrix products, because that stand-in lacks cuBLAS.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import ctypes

@@ -5,8 +5,6 @@
 Exit with EX_UNAVAILABLE if one cannot be installed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

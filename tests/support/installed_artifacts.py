@@ -3,8 +3,6 @@
 In both checks, `ffd` runs a command in `directory`, which is outside the checkout, and returns its output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path

@@ -4,8 +4,6 @@ The session's ID is the value of a resource limit that affects only real-time pr
 starts inherits the limit, so it is found even if it has detached or, like a task, has a new environment.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import secrets

@@ -1,7 +1,5 @@
 """Random policies, and a judge of what each project may use that relies on the scheduler's own admission check."""
 
-from __future__ import annotations
-
 import json
 import math
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """A cached installation of PyTorch for CPUs, without ffd. A test that uses it needs the `server` marker."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

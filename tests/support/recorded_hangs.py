@@ -1,7 +1,5 @@
 """Store the logs and dumps that real PyTorch wrote in the cases of `hang_cases`, so that CI can replay them."""
 
-from __future__ import annotations
-
 import gzip
 import pickle
 import re

@@ -1,7 +1,5 @@
 """A cached installation of scikit-learn and a notebook kernel. A test that uses it needs the `server` marker."""
 
-from __future__ import annotations
-
 import sys
 from importlib.metadata import version
 from pathlib import Path

@@ -10,8 +10,6 @@
 pyproject.toml describes the other markers. The plugin deselects nothing, so a test that is named always runs.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator

@@ -1,7 +1,5 @@
 """A pytest plugin that extends a test's timeout to its teardown after a failure, and exempts installations from it."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ ResourceWarning would then fail whichever test runs the next garbage collection.
 left alone, so it still fails a test.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio.sslproto import SSLProtocol, SSLProtocolState
 

@@ -6,8 +6,6 @@
 Prefer the second form for comparisons: on a timeout, it shows the last status and not just `False`.
 """
 
-from __future__ import annotations
-
 import inspect
 import time
 from collections.abc import Callable

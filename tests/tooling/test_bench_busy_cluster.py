@@ -1,7 +1,5 @@
 """Test the accounting of the benchmark `busy_cluster`."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.busy_cluster import simulate

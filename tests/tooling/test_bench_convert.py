@@ -1,7 +1,5 @@
 """Test the converter of the benchmarks' data on small, made-up samples in the sources' formats."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import subprocess

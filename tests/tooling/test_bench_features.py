@@ -1,7 +1,5 @@
 """Test the benchmark `features`: its table, and that each case runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

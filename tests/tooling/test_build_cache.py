@@ -1,7 +1,5 @@
 """Build steps are repeated only when their inputs change."""
 
-from __future__ import annotations
-
 import os
 import zipfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`./dev test` skips the listed tests, but keeps a case of each `safety` function, and CI skips nothing."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`./dev lint-shell`, on a small project and with a stand-in for ShellCheck that prints its arguments."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """uv finds the packages that pip would find."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`./dev release`, in a small repository whose builds are stand-ins."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -1,7 +1,5 @@
 """A continued run repeats exactly what has not passed, and never turns a failure into a pass."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

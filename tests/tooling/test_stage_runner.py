@@ -1,7 +1,5 @@
 """The stage runner reruns only what may fail by chance, and never turns another failure into a pass."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from pathlib import Path

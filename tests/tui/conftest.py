@@ -1,7 +1,5 @@
 """Fixtures that run the dashboard against a fake client with a frozen clock."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

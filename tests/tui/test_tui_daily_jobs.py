@@ -1,7 +1,5 @@
 """Find, select, repeat and compare runs in the dashboard, against a real daemon with real tasks."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Tests that the dashboard does not mislead: warnings, rests, alerts, bulk retries and the reach of a search."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

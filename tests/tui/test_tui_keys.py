@@ -1,7 +1,5 @@
 """Tests for dashboard navigation, actions, confirmations, permissions and outage handling."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Follow tags, inputs and triggers in the dashboard, on a real daemon."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

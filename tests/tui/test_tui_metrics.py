@@ -1,7 +1,5 @@
 """Tests for the dashboard's chart of metric series, and for the demo's curves."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

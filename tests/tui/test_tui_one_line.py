@@ -1,7 +1,5 @@
 """Look at real one-line jobs in the dashboard."""
 
-from __future__ import annotations
-
 import re
 
 import anyio

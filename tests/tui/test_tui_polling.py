@@ -1,7 +1,5 @@
 """Test that the `why` screen asks for the costly answer only when a queued task's cause changes or the last is old."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Apply a quota that `ffd why` suggests, as the dashboard does, on a real daemon."""
 
-from __future__ import annotations
-
 import json
 
 import anyio

@@ -1,7 +1,5 @@
 """Test that the dashboard keeps unusual names, mixed nodes and long lists readable."""
 
-from __future__ import annotations
-
 import random
 import re
 

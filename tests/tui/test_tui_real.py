@@ -1,7 +1,5 @@
 """An end-to-end test that runs the dashboard in a terminal while a real daemon is killed and restarted."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

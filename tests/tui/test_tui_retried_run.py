@@ -1,7 +1,5 @@
 """A screen that shows an ended run follows that run again after a retry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

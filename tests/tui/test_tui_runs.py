@@ -1,7 +1,5 @@
 """Tests for the list of runs, the overview of a small machine, and the keys for shells, stacks and downloads."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Golden tests for each screen at two terminal sizes. To regenerate, run with FFD_GOLDEN=write and review the diff."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fixtures for the tests of the web interface."""
 
-from __future__ import annotations
-
 import pytest
 from support.web import chromium
 

@@ -1,7 +1,5 @@
 """Compare `ffd ls --sort`, the web list and `--keep-best` with a direct calculation, over random jobs and sweeps."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The web pages' actions on several runs, schedules, nodes and quotas, and the form that repeats a run."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The web interface's declarations are those that `tools/web_api_types.py` generates."""
 
-from __future__ import annotations
-
 import os
 
 from tools.web_api_types import OUTPUT, declarations

@@ -1,7 +1,5 @@
 """Find the best of 500 runs, some of them archived, on the web pages and with `ffd ls`."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Compare the pages for usage, quotas and nodes with the command's output on the same daemon."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """Every page of the web interface, against `ffd demo` behind `ffd web`."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

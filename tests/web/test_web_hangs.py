@@ -1,7 +1,5 @@
 """The web pages show the verdict on a real hang."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Compare what the pages say about tags, inputs, triggers, restarts and the user's own runs with the command line."""
 
-from __future__ import annotations
-
 import pytest
 from support.waiting import eventually
 from support.web import chromium, web_daemon

@@ -1,7 +1,5 @@
 """The page's log view, search and download agree with `ffd logs` on the same daemon."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Look at a workstation's one-line jobs on the web pages."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The web pages of real runs on the local runtime: markup, logs, curves, artifacts, actions and restored views."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

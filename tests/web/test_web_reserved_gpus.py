@@ -1,7 +1,5 @@
 """Test the GPU map, the alert and the usage page of a stalled cluster in a browser."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

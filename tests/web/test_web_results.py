@@ -1,7 +1,5 @@
 """Show the results of an archived run and the copies of its sub-workflow, over HTTP and on the web pages."""
 
-from __future__ import annotations
-
 import pytest
 from support.waiting import eventually
 from support.web import chromium, web_daemon

@@ -1,7 +1,5 @@
 """The layout and the columns of the list of runs, with 40 mixed jobs, sweeps and pipelines."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

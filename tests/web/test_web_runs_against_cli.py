@@ -1,7 +1,5 @@
 """Compare the pages of runs and tasks, their forms and their downloads, with the command line on the same daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

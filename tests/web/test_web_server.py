@@ -1,7 +1,5 @@
 """How the daemon and `ffd web` serve the pages, whom they refuse, and the links to the pages. No browser is needed."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import socket

@@ -1,7 +1,5 @@
 """The web pages show the restart of a real service."""
 
-from __future__ import annotations
-
 import pytest
 from support.web import web_daemon
 from support.web.web_daemon import request

@@ -1,7 +1,5 @@
 """Sign-in, other sites' requests and a failover, in a real browser. Single sign-on is tested in tests/oidc."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

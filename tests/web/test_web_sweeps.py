@@ -1,7 +1,5 @@
 """Manage a real sweep on the web pages: sorting, a trial's actions and details, smoothing and progress bars."""
 
-from __future__ import annotations
-
 import re
 from statistics import fmean
 

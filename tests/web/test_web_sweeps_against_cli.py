@@ -1,7 +1,5 @@
 """Compare the pages of sweeps, their curves and Compare with the command's JSON on the same daemon."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -8,8 +8,6 @@ Run this script with `./dev binary`. It needs micromamba, and makeself or apt-ge
 See docs/decisions/0024-one-executable.md.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

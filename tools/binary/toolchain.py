@@ -1,7 +1,5 @@
 """Install conda-forge's Python and a C compiler whose output runs on old Linux distributions."""
 
-from __future__ import annotations
-
 import platform
 import shutil
 import sys

@@ -8,8 +8,6 @@ An edit in `ffd/cli` thus repeats only the quick steps. `./dev wheel` runs this 
 `.compiled`, next to links to the tests, docs and benchmarks.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import hashlib

@@ -8,8 +8,6 @@
 Run this script with `./dev image`, on Debian or Ubuntu. It needs micromamba, and shares its cache with `./dev binary`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Write directories as the layers of a container image, in the OCI image layout."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

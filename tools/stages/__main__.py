@@ -1,7 +1,5 @@
 """Run a plan from plans.py and print its summary. `./dev test`, `./dev test-full` and `.ci/run` call this."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

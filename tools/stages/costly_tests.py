@@ -10,8 +10,6 @@
 An outdated list loses no test, because CI does not use the list.
 """
 
-from __future__ import annotations
-
 import resource
 import zlib
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The stages of `./dev test`, `.ci/run` and `./dev test-full`. CONTRIBUTING.md explains the markers."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

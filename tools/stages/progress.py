@@ -10,8 +10,6 @@ Each stage has a directory. These are its files after an interruption, a new com
 The next run has only `c` left. It then adds the file `result`, which marks the whole stage as passed.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 It also prints each failure at once. pytest does so only when the session ends, which can be half an hour later.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import suppress

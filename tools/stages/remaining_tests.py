@@ -1,7 +1,5 @@
 """A pytest plugin that runs only the tests that a stage has not passed yet, and adds each pass to its progress."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The results of a run's stages, and their summary."""
 
-from __future__ import annotations
-
 import tomllib
 from collections import Counter
 from pathlib import Path

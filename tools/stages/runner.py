@@ -9,8 +9,6 @@ $FFD_IMAGE if the build succeeded. A background stage that exits with EX_UNAVAIL
 reason. The run continues after a failure, unless the failed stage is a gate.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

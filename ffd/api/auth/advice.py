@@ -5,8 +5,6 @@ For a reader who may not resume the run, the action `resume it: ffd resume llm.3
     resume it, by asking someone with the write role: ffd resume llm.3
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Awaitable, Callable

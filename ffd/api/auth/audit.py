@@ -12,8 +12,6 @@ The SQL stores keep these records as one row (see `plugins.store.history.record_
 `RequestContext.ask` and `.write` add these records to the commit of the change. `refusal_log` writes refusals.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import secrets

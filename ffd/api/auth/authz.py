@@ -8,8 +8,6 @@ For each request, `ServerContext.access` calls `Authenticator.principal`, which 
 launch.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence

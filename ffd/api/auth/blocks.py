@@ -1,7 +1,5 @@
 """The users that `ffd user block` has shut out. Each has a record, `blocked/HASH-OF-NAME`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

@@ -11,8 +11,6 @@ Each proxy appends the address of its own client to X-Forwarded-For, so only the
     127.0.0.1         (none)                               no          127.0.0.1
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import re

@@ -13,8 +13,6 @@ Each user has one record, `groups/HASH-OF-NAME`. Credentials that never expire a
 settings, so they need none.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Only that user may submit a workflow with `inherit_env`, change what it runs, or
 protects the runs that inherited a terminal's variables before their daemon was opened to other users.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 from functools import cache

@@ -3,8 +3,6 @@
 The table's keys are the *verbs* that handlers and routes declare. `authz` and `request_context` apply the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

@@ -5,8 +5,6 @@ other connections, or if the kernel does not provide a UID. The lookup runs at m
 requests without a token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

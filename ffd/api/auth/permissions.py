@@ -13,8 +13,6 @@ Suppose that a user has `admin` in `research` and `read` in `robotics`:
 With `daemon.exec_own_tasks`, `write` in a project also satisfies `exec` for the user's own workflows (see `owner_of`).
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 

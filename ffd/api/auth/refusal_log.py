@@ -11,8 +11,6 @@ at most once every `FLUSH_INTERVAL_S`. Within each hour:
 A flood therefore adds few entries, and it never removes one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -4,8 +4,6 @@ An operation checks a permission with `require` or `check_project`. It then make
 to the core, or with `write`, for records such as roles and secrets. Both store the audit entry in the same commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import cached_property
 

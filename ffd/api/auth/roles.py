@@ -6,8 +6,6 @@ All roles of one subject share a record, so adding them to a caller takes one lo
     role/group:/research/llm   [["research/llm", "write"]]
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from itertools import islice

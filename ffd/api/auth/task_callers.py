@@ -4,8 +4,6 @@ A remembered token still expires. It also stops working when its attempt ends, w
 User tokens are not remembered, because they can be revoked at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@ Names are case-sensitive, so a role for `user:Ana` does not apply to `ana`. A *s
 `case_warnings` checks the subject of a new role, and a workflow's approvers. `missed_roles` checks one user's roles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache

@@ -4,8 +4,6 @@ A full listener accepts a new connection by closing the oldest unauthenticated o
 There is no fixed limit per address, because all users of a proxy share one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -8,8 +8,6 @@ At shutdown, streams fail with `Unavailable`, so that clients resume them on ano
 period to finish.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

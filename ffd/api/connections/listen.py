@@ -5,8 +5,6 @@ machines can reach requires TLS and an auth plugin that identifies remote caller
 the operator must fix them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,8 +3,6 @@
 Every HTTP/2 connection starts with the preface `PRI * HTTP/2.0` (RFC 9113, section 3.4), and no HTTP/1.1 request does.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -8,8 +8,6 @@ prevents a burst after the daemon was busy. If a team below its rate has just se
 that request to finish.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import OrderedDict

@@ -16,8 +16,6 @@ A rejected connection counts as unauthenticated, so it can be closed to make roo
 The servers call `accept` for a new connection, `admit` once a request is authenticated, and `release` when it closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A semaphore that stops one team from taking all slots, as for blob transfers (see `ffd.core.quota.teams`)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 

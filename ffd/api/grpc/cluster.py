@@ -4,8 +4,6 @@
 `Access` or an operation. Its decorator (see `server`) names the operation, and checks the caller's permission for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

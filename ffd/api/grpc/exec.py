@@ -4,8 +4,6 @@ Each call is an `ExecSession`. Its `first` request selects the replica, and the 
 direction is copied by one loop that waits for the receiver, so a slow reader slows the writer down.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """The `Export` gRPC service."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict
 
 from ffd.api.access import Access

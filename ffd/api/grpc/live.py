@@ -1,7 +1,5 @@
 """The `Live` gRPC service, which streams list updates to dashboards."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.connections.inflight import closing
 from ffd.api.grpc.server import Send, streaming

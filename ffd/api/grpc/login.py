@@ -1,7 +1,5 @@
 """The `Login` gRPC service, which tells `ffd login` where to get a token."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

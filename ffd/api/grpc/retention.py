@@ -1,7 +1,5 @@
 """The `Retention` gRPC service."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.operations import retention

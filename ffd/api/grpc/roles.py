@@ -1,7 +1,5 @@
 """The `Roles` gRPC service: roles, permission checks and the audit log."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.operations.can import can

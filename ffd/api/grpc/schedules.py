@@ -1,7 +1,5 @@
 """The `Schedules` gRPC service."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.grpc.workflows import decode_submission, submit_reply

@@ -8,8 +8,6 @@ become gRPC statuses. grpclib enforces client deadlines by cancelling the handle
 credentials. Keep all such server code in this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

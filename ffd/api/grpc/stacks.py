@@ -1,7 +1,5 @@
 """The `Stacks` gRPC service."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.access import Access

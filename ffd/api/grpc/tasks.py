@@ -1,7 +1,5 @@
 """The `Tasks` gRPC service, which the SDK calls from inside a task. The task token identifies the calling attempt."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.access import Access

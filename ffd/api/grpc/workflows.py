@@ -1,7 +1,5 @@
 """The `Workflows` gRPC service. Its handlers only decode requests, delegate the work and encode the responses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import msgspec
@@ -15,8 +13,9 @@ from ffd.api.operations.restart import restart_task
 from ffd.api.operations.run_source import run_source
 from ffd.api.server_context import ServerContext
 from ffd.api.submit.submitter_env import with_submitter_env
+from ffd.core import pages
 from ffd.core.commands import Accepted, Done, Restarted, Resume, SetPriority, Suspend, Tagged
-from ffd.core.pages import Explain, RetryPage, WorkflowPage
+from ffd.core.pages import RetryPage, WorkflowPage
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.proto.ffd.v1 import workflows_grpc
@@ -134,7 +133,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
         return await run_source(access, request.ref, request.project)
 
     @unary("explain")
-    async def Explain(self, access: Access, request: pb.ExplainRequest) -> Explain:
+    async def Explain(self, access: Access, request: pb.ExplainRequest) -> pages.Explain:
         item = request.item if request.HasField("item") else -1
         what_if = tuple(request.what_if)
         return await access.why(request.ref, request.project, request.task, item, what_if, brief=request.brief)

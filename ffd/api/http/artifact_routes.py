@@ -6,8 +6,6 @@
   itself skips this with the header `Prefer: unchecked`, which sets `call.is_preferred`.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import PurePosixPath

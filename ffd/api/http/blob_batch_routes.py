@@ -3,8 +3,6 @@
 Signed URLs are credentials. They appear only in these responses, and never in an error or a log.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

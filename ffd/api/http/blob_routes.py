@@ -6,8 +6,6 @@ for a large download, and for an *upgraded* upload, which sends raw bytes after 
 `ffd.sdk.blob_store.upgraded_upload`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress

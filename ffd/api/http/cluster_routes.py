@@ -1,7 +1,5 @@
 """The HTTP routes for nodes, GPUs and the queue."""
 
-from __future__ import annotations
-
 from ffd.api.http import schemas
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.operations.idle_gpus import idle_gpus

@@ -5,8 +5,6 @@ adds the params, and the *settings* that differ. These are task fields, such as 
 task.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The HTTP route that compares two runs."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Scope
 from ffd.api.operations import diff

@@ -1,7 +1,5 @@
 """The HTTP routes for event export."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.http.route import PREFIX, Call, Route

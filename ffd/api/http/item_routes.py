@@ -3,8 +3,6 @@
 The list also has facts that the command line computes itself, such as the rank whose log explains a failure.
 """
 
-from __future__ import annotations
-
 import anyio.to_thread
 import msgspec
 

@@ -8,8 +8,6 @@ session, so this takes it out of the transport's protocol for that time. If an e
 is lent, and the body passes through the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

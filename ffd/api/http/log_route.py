@@ -1,7 +1,5 @@
 """The HTTP routes that return a log's exact bytes and search it, and the one through which a sidecar sends its log."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, cast
 

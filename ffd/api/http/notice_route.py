@@ -1,7 +1,5 @@
 """The HTTP routes for notices."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.auth.identities import user_key

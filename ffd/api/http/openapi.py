@@ -3,8 +3,6 @@
 A route's `newer` type is its response with `version=1`, and `document` means that its body is a workflow file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from http import HTTPStatus

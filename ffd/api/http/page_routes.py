@@ -1,7 +1,5 @@
 """The HTTP routes for the cluster's overview and for single sign-on, which the web interface needs."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.http.route import PREFIX, Call, Route

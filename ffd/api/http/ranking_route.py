@@ -1,7 +1,5 @@
 """The HTTP route that gives the web pages the ranking that `ffd describe` prints."""
 
-from __future__ import annotations
-
 import anyio.to_thread
 
 from ffd.api.access import Access

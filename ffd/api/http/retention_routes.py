@@ -1,7 +1,5 @@
 """The HTTP routes that keep and delete runs."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Int, Scope
 from ffd.api.operations import retention

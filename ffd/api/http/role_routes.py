@@ -1,7 +1,5 @@
 """The HTTP routes for roles, permission checks and the audit log."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import DEFAULT_PAGE_COUNT, Body, Int, Scope
 from ffd.api.operations.can import can

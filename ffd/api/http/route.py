@@ -1,7 +1,5 @@
 """The types that describe HTTP routes and their handlers' requests and responses."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Literal, NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ client sends the last event's `id` as `Last-Event-ID`. An `end` event marks the 
 contains problem details.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The HTTP routes that change what a run waits for, its description and its tags."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Scope
 from ffd.api.operations import run_changes

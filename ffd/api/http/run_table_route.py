@@ -4,8 +4,6 @@
 its trials. The module `run_order`, which the command line also uses, chooses the values and sorts them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Literal
 

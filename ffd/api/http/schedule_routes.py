@@ -1,7 +1,5 @@
 """The HTTP routes for schedules."""
 
-from __future__ import annotations
-
 import codecs
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ Unknown request fields are rejected. A query parameter with a tuple type may be 
 matches any project.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The HTTP routes for stored secrets."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Scope
 from ffd.protocol.secret_shapes import KeyRotation, SecretList, SecretPage

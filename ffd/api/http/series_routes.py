@@ -1,7 +1,5 @@
 """The HTTP routes for metric series."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Any

@@ -10,8 +10,6 @@ Each request passes three checks before it reaches its handler in `routes`:
 All errors are returned as RFC 9457 problem details.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import math

@@ -1,7 +1,5 @@
 """The HTTP route for the files from which a run was started."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

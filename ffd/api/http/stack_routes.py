@@ -1,7 +1,5 @@
 """The HTTP route for the stacks of a running task."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Scope
 from ffd.api.operations.stacks import stacks

@@ -1,7 +1,5 @@
 """The HTTP routes for a project's use of space and its cached results."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Scope
 from ffd.api.operations import storage

@@ -4,8 +4,6 @@ The task token identifies the calling attempt. All calls are safe to retry. The 
 `heartbeat`, `barrier` and `phase` long polls of at most that length.
 """
 
-from __future__ import annotations
-
 from ffd.api.http import schemas
 from ffd.api.http.route import PREFIX, Call, Reply, Route
 from ffd.api.limits import check_metrics, check_name, check_non_negative

@@ -1,7 +1,5 @@
 """The HTTP routes for tenants, quotas, fair shares and usage."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

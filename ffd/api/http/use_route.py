@@ -1,7 +1,5 @@
 """The HTTP route through which a replica reports its GPU, CPU and memory use. A sidecar sends that with its log."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import msgspec

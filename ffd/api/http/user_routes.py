@@ -1,7 +1,5 @@
 """The HTTP routes for users. A name can contain any character, so it is not part of the path."""
 
-from __future__ import annotations
-
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Query
 from ffd.protocol.role_shapes import UserPage

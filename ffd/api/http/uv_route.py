@@ -1,7 +1,5 @@
 """The HTTP route that gives the daemon's uv to a task whose image has none, as a blob of the task's project."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import AsyncIterator

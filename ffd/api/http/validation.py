@@ -3,8 +3,6 @@
 Workflow files are validated separately, in `ffd.compiler`, which reports lines and columns.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

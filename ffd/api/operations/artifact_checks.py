@@ -8,8 +8,6 @@ remembers each file's `Stamp`, which identifies its version, and reads a file ag
 is interrupted leaves its progress to the next one.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any

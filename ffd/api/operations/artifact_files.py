@@ -4,8 +4,6 @@ A task chooses the path of its artifact, so the daemon serves a file only if its
 of that workflow, or of a workflow whose cached result it reused. All functions block, so call them from a thread.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Answer `ffd can`: whether the caller may perform an operation, and which role allows it or is missing."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.api.access import Access

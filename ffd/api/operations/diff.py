@@ -1,7 +1,5 @@
 """Compare two runs, for both gRPC and HTTP."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.connections.team_slots import TeamSlots
 from ffd.protocol.diff_shapes import RunDiff

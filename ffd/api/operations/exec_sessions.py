@@ -10,8 +10,6 @@ client names the call, and presents each new token for it:
 `Renew` is a separate call, because a message on the open stream would wait behind input that the command has not read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

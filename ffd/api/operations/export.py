@@ -1,7 +1,5 @@
 """The export operations, shared by the gRPC and HTTP APIs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ffd.api.access import Access

@@ -1,7 +1,5 @@
 """Find the running or ended attempt whose files `ffd cp` reads."""
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.api.auth import inherited_env
 from ffd.api.limits import check_name

@@ -1,7 +1,5 @@
 """The list of idle GPUs, shared by the gRPC and HTTP APIs. It covers only the caller's projects (invariant S23)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.api.access import Access

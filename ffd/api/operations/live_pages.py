@@ -15,8 +15,6 @@ Updates are never queued, so a slow subscriber uses no extra memory. Each page i
 which is divided equally between the teams that are using it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager

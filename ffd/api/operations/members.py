@@ -7,8 +7,6 @@ A *subject* is a user or a group, such as `user:ana`. A *binding* gives a subjec
 daemon's settings, or is *stored* by `ffd role grant` in the subject's record. Only stored roles can be revoked here.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import anyio

@@ -9,8 +9,6 @@ A user's *wish* is such a list of kinds. It has three sources, of which each ove
 Call `Listeners.refresh` with the records that `notices` has stored, and then `of_run` for each run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

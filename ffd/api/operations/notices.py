@@ -8,8 +8,6 @@ recipient: an address comes from the operator's settings or from the user's logi
 wishes, and one for each sink with the outcome of their latest message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ project's. Values are encrypted with the first key in the daemon's key file. In 
 the name of a secret's record in the store. `view` is the cached dict of these records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import time

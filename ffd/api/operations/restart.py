@@ -1,7 +1,5 @@
 """Restart a task of a running workflow, for both gRPC and HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

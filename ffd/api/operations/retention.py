@@ -4,8 +4,6 @@ Anyone with `write` may keep a run for longer. Shortening its period or deleting
 project's admins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.api.access import Access

@@ -1,7 +1,5 @@
 """Change what a run waits for, its description and its tags (`ffd set`)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.api.access import Access

@@ -1,7 +1,5 @@
 """Read the files and the parameters from which a run was started."""
 
-from __future__ import annotations
-
 import anyio.to_thread
 import msgspec
 

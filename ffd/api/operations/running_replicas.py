@@ -1,7 +1,5 @@
 """Find the running attempt that a reference such as `train.3/eval[2]` names, for `exec`, `stack` and `port-forward`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

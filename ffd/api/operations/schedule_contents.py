@@ -5,8 +5,6 @@ The exception is the digest of a submission whose unused files were dropped. It 
 earlier releases, so it is stored in the page.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 

@@ -7,8 +7,6 @@ A run gets personal secrets only if its submitter is the schedule's *author*, wh
 unless another user has resumed the schedule since.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

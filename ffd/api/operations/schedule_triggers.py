@@ -7,8 +7,6 @@ it may run the files that the successful run produced.
 `plugins.support.trigger_records` explains why each success starts exactly one run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

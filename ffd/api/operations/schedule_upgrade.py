@@ -4,8 +4,6 @@ A run keeps the definition that it was submitted with, but a schedule's file is 
 `ffd doctor` and `ffd schedule get` print these warnings until someone sets the schedule again.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

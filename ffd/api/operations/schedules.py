@@ -17,8 +17,6 @@ A schedule's runs are submitted as its *owner*, the user who last set or resumed
 set it. With `on`, each success of the named workflow leaves a `Success` record, which `trigger` turns into a run.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext

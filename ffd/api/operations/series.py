@@ -1,7 +1,5 @@
 """Validate the requests that store and read metric series, for both gRPC and HTTP."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

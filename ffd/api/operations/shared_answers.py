@@ -12,8 +12,6 @@ Share only an answer that depends on nothing of its caller but the readable proj
 authenticated and authorized. Live views (`live_pages`) share their rows by the same key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any
 

@@ -5,8 +5,6 @@ probe therefore always has the daemon's version. Its output comes from inside th
 other input.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """The operation behind `ffd stack`, for both gRPC and HTTP."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.access import Access

@@ -1,7 +1,5 @@
 """Report the space that a project uses, and drop its cached results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

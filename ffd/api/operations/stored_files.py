@@ -4,8 +4,6 @@ A directory is stored as a *manifest*, which lists its files, and *chunks*, whic
 Each blob's checksum is verified.
 """
 
-from __future__ import annotations
-
 import anyio.to_thread
 
 from ffd.api.engine import ProjectBlobs

@@ -5,8 +5,6 @@ other tenants are hidden, except as part of a common ancestor's totals (invarian
 `authz`, and changes are applied in `core.handlers.cluster.tenants`.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any
 

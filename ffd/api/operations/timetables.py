@@ -8,8 +8,6 @@ on which 02:30 does not exist, and only at the first 02:30 on the day that has t
 starts with `*` runs whenever the clock shows one of its times.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections.abc import Iterator

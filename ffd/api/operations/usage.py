@@ -1,7 +1,5 @@
 """The usage report, shared by the gRPC and HTTP APIs. It covers only the caller's projects (invariant S23)."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 

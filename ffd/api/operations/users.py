@@ -4,8 +4,6 @@ A block is one record, which every request and every scheduled run checks. The u
 stored. If the daemon stops in between, each remaining schedule pauses at its next time instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import time

@@ -4,8 +4,6 @@ The items of a task, its *workers*, share one list of values. Each reports the v
 position of the next. `ValueRequest` describes the fields.
 """
 
-from __future__ import annotations
-
 from ffd._portable.work_queue import (
     MAX_ERROR_CHARS,
     MAX_INPUT_CHARS,

@@ -4,8 +4,6 @@ Each feature has one entry in `CAPABILITY_CHECKS`. A feature with which a task w
 refused instead. `shared_files_warnings` and `required_claim` are separate checks, of `files` and of checkpoints.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable
 from typing import NamedTuple

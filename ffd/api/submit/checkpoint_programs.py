@@ -11,8 +11,6 @@ The search reads the task's command, its `files`, and the snapshot's files that 
 The search only looks at text (`program_files`), so it misses a module whose name the program computes.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping

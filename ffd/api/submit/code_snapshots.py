@@ -3,8 +3,6 @@
 Reading the whole archive once means that a damaged or unsafe snapshot is refused before any task holds resources.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ The daemon writes the result of `encode_request` to the worker's stdin and reads
 are returned in chunks that are each quick to decode. `api.submit.submission_compiler` limits the number of workers.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -9,8 +9,6 @@ A `Place` is a checkpoint directory, and a `Training` is the task and arguments 
 only with the run that used it last.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ A task may share the directory if it builds its own paths there, as in `$FFD_CHE
 accepts the doubt `item_checkpoints`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -7,8 +7,6 @@ The check reads the task's command, and follows `sh -c`, `trap` and the scripts 
 name. It leaves out the code that `sbatch`, `salloc` or an `srun` with options runs, because that has a job of its own.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import deque

@@ -16,8 +16,6 @@ also get the checks in `cut_off_commands` and `mistakes.foreign_variables`, and 
 `mistakes.distributed`. A warning that is a `CertainMistake` refuses the submission.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import islice

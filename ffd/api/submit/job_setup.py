@@ -10,8 +10,6 @@ The user did not write these commands. So the checks at submission skip them, an
 runs them before COMMAND.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import NamedTuple

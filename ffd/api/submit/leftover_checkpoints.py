@@ -5,8 +5,6 @@ file must be named like a checkpoint, and the program must name it and appear to
 names is an input.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import TYPE_CHECKING

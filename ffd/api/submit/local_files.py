@@ -4,8 +4,6 @@ A false warning costs more than a missing one, because the task's own error soon
 therefore skips every task that could have got its files in another way.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import sys

@@ -12,8 +12,6 @@ use the directory (`checkpoint_programs`). A path that starts with the result of
 passes.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Apply new parameter values to stored ones. Repeats, schedules, retries and restarts all follow this rule."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

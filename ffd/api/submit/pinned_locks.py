@@ -9,8 +9,6 @@ A lock is pinned only while the resolver's inputs are the same. After an edit of
 requirements are resolved again. A retry or restart of a repeat follows the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ requirements' files and variables to its cache key. The compiler cannot do this,
 other files, and the compiler reads none.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Mapping, Sequence

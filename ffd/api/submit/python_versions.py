@@ -6,8 +6,6 @@
 ~/.pyenv/shims/python                  the newest of the versions that pyenv's settings name
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 `summarize` compares the file, the parameters, the code, the Python packages and the options with the original run's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

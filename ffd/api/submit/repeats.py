@@ -13,8 +13,6 @@
 4. `Repeat.check` refuses a command that would use another run's checkpoints or overwrite its artifacts.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Set
 from functools import partial

@@ -14,8 +14,6 @@ Tasks get the user's files from one of two places, or not at all:
 Files on the daemon's machine are searched only for the user who runs the daemon, because a warning could reveal them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any

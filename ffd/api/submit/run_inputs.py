@@ -7,8 +7,6 @@ In a run that comes `after` a run of `lm`, the names `lm`, `lm@latest` and `lm@s
 triggered run reads the artifacts of its trigger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import anyio.to_thread

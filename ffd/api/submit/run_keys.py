@@ -15,8 +15,6 @@ A colleague may change a run that has no keys and no personal secrets. That run 
 do its submitter's repeats and shells, which would run the colleague's code (`Workflow.withholds_personal_secrets`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 
 import anyio.to_thread

@@ -5,8 +5,6 @@ on a shared daemon. A task with `inherit_env: false` is not reported, and neithe
 elsewhere, such as an image or a sourced file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 The submitter's personal secret takes precedence over the project's, and that over the runtime's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from ffd.api.access import Access

@@ -3,8 +3,6 @@
 `ffd run --from` refuses such a path. A schedule's runs often share one on purpose, so they get only a warning.
 """
 
-from __future__ import annotations
-
 from ffd.api.access import Access
 from ffd.core.commands import Submit
 from ffd.core.workflow.files.written_paths import Collision

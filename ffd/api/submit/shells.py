@@ -8,8 +8,6 @@ Here, a *trial* is the shell of `ffd shell -- COMMAND`, and not an item of a swe
 *origin* names the task to reproduce, and the *source* (`ShellSource`) is what the daemon knows about that task.
 """
 
-from __future__ import annotations
-
 import posixpath
 import sys
 from hashlib import sha256

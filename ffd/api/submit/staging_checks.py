@@ -5,8 +5,6 @@ compiled. `check_staging` then runs for each submission. It also refuses gang ro
 lacks them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

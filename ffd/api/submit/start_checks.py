@@ -13,8 +13,6 @@ snapshot, it also calls `snapshot_files` or `snapshot_warnings`.
 The methods block, and the only programs that they run are the parsers of `program_problems`.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

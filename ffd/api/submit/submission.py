@@ -8,8 +8,6 @@ command. For a retry or restart with a new file or new code, `compile_update` an
 starts a new run from a stored run (`Submission.from_run`, see `repeats`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from functools import partial

@@ -7,8 +7,6 @@ Large files are compiled in a thread and very large files in a subprocess. Each 
 team's backlog cannot block other teams. The compiler itself is in `ffd.compiler`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Accept the variables of the user's terminal, which a submission or a retry sends so that its tasks inherit them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

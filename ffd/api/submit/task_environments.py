@@ -4,8 +4,6 @@ A later daemon with other settings can then neither move a task from its contain
 `inherit_env` that was accepted only because it had no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

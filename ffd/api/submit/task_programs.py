@@ -8,8 +8,6 @@
 The search stops at anything that it does not know, so it never names a file that an earlier command could supply.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

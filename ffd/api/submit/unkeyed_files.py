@@ -8,8 +8,6 @@ in `Cache.unkeyed_files`. An edit then causes a cache miss (`core.cache.hit_chec
 files that the read recorder did not log when the task ran, as in a pod.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache

@@ -7,8 +7,6 @@ A shell would split such a value, but the script gets it as one argument. The pr
 or ignores it. Quotes around the expression say that one argument is meant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

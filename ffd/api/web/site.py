@@ -1,7 +1,5 @@
 """Serve the files in `static/` at /ui/. They contain no data, so anyone who can connect may read them."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import hashlib

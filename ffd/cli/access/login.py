@@ -1,7 +1,5 @@
 """The `ffd login` and `ffd logout` commands, for daemons with single sign-on."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

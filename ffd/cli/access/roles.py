@@ -1,7 +1,5 @@
 """The `ffd role`, `ffd whoami`, `ffd can` and `ffd audit` commands."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING
 

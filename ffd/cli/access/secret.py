@@ -1,7 +1,5 @@
 """The `ffd secret` commands."""
 
-from __future__ import annotations
-
 import sys
 from datetime import datetime
 from typing import TYPE_CHECKING

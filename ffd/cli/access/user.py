@@ -1,7 +1,5 @@
 """The `ffd user` commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

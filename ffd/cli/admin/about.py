@@ -1,7 +1,5 @@
 """The `ffd version` and `ffd completion` commands."""
 
-from __future__ import annotations
-
 import platform
 import sys
 

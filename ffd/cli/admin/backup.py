@@ -1,7 +1,5 @@
 """The `ffd backup` and `ffd restore` commands, which work on a daemon's files and database."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Awaitable, Callable

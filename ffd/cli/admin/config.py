@@ -1,7 +1,5 @@
 """The `ffd config` commands, which show settings, and the `ffd ctx` commands, which manage connection contexts."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 

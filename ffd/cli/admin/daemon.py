@@ -1,7 +1,5 @@
 """The `ffd daemon` commands. The daemon itself is in `ffd.daemon`, and its life cycle in `ffd.cli.lifecycle`."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ their temporary files.
 Last come the daemon itself, and its nodes, quotas and schedules.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -1,7 +1,5 @@
 """Check for `ffd doctor` that the blob store works, and that it has the blobs that the database refers to."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The part of `ffd doctor` that lists the problems of a running daemon's nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd._portable.contexts import Config

@@ -1,7 +1,5 @@
 """The check of `ffd doctor` for schedules whose stored file an upgrade of ffd has affected."""
 
-from __future__ import annotations
-
 from ffd._portable.contexts import Config
 from ffd.cli.lifecycle import embedded
 from ffd.cli.session import Session, run_async

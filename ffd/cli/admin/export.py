@@ -1,7 +1,5 @@
 """The `ffd export` commands, which show and control the delivery of events to sinks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

@@ -1,7 +1,5 @@
 """The `ffd fsck` command, a read-only integrity check of a daemon's store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The address alone cannot tell: `localhost` may be a port forwarded to a cluster,
 So the selected daemon is compared with the holder of the leader's lease in the local database.
 """
 
-from __future__ import annotations
-
 import socket
 import sqlite3
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The `ffd store copy` command, which copies data between two stores while no daemon is using either."""
 
-from __future__ import annotations
-
 import os
 
 import click

@@ -4,8 +4,6 @@ These commands work without a daemon. If one is running, `explain` also checks w
 validation rules are in `ffd.compiler`.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote

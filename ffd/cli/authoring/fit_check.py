@@ -4,8 +4,6 @@ The check runs the scheduler's placement algorithm on the node list from the API
 disk space, so these requirements are assumed to be met. For submitted workflows, see `ffd why`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

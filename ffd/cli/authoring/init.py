@@ -1,7 +1,5 @@
 """The `ffd init` command, which writes a commented workflow file for the project in a directory."""
 
-from __future__ import annotations
-
 import glob
 import json
 import re

@@ -1,7 +1,5 @@
 """The `ffd sdk` command, which copies the standalone SDK for programs that run without ffd installed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

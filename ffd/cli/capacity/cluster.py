@@ -3,8 +3,6 @@
 The `holds` of a node are the attempts that run on it. They are unrelated to the scheduler's holds for waiting gangs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The table that divides the whole cluster's GPU-hours by their use, which `ffd usage` and `ffd simulate` print."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The `ffd demo` command, which runs a temporary simulated cluster (`ffd.cli.demo`) and opens the dashboard on it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

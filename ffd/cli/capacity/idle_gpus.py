@@ -1,7 +1,5 @@
 """The output of `ffd gpus --idle`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.cli import output

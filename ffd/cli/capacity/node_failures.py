@@ -1,7 +1,5 @@
 """The output of `ffd nodes --failures`: the nodes that failed, and the *awaited* ones, which hung gangs waited for."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.cli import output

@@ -1,7 +1,5 @@
 """The table of pending GPUs by cause, which `ffd gpus` prints."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import TYPE_CHECKING, cast
 

@@ -4,8 +4,6 @@
 that make them. `apply` makes the plan again after the user has confirmed it, because the state may have changed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Fetch the warnings about quotas, for `ffd doctor` and after a change. `views.quota_warnings` has the rules."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.views.quota_warnings import all_quota_warnings, unused_quotas

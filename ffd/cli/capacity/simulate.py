@@ -4,8 +4,6 @@ This module parses the options, fetches the daemon's snapshot and shows progress
 and `simulate_tables` prints the results.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

@@ -1,7 +1,5 @@
 """Print simulation results as tables or JSON. The statistics are computed in `ffd.simulate.result`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 

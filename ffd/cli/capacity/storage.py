@@ -1,7 +1,5 @@
 """The `ffd storage` and `ffd cache` commands, which show a project's use of space and drop its cached results."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

@@ -4,8 +4,6 @@ The root tenant is `/`. Users can view the tenants that their projects belong to
 changes. Quota amounts are interpreted by the daemon.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

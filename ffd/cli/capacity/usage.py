@@ -1,7 +1,5 @@
 """The `ffd usage` command, which reports GPU-hours by project, user and GPU model."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The `ffd cp` command."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

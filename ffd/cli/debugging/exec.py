@@ -4,8 +4,6 @@
 the terminal's size, and passes the command's output to `Printer`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -7,8 +7,6 @@ The stream has one JSON *record* on each line. A record creates a file, director
 raw `data` that follows, or reports a problem. A file that was not read whole gets the suffix `INCOMPLETE`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """The `ffd port-forward` command. Each local connection is one call to the daemon, so the command survives restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -5,8 +5,6 @@ For a new shell, `_prepare` builds the submission, from the current project or f
 `ffd._runner.shell` is the side that runs in the task.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The project's workflow file provides its code and environment. Without one, the rules of `ffd init` apply.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

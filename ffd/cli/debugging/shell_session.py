@@ -5,8 +5,6 @@ That program's exit code says why the connection ended, such as `DETACHED` or `E
 of bytes already shown, so that the output continues from there.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

@@ -7,8 +7,6 @@ The client then cancels the shell, also after an error or a signal. If the clien
 `ffd.protocol.trial`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Iterator

@@ -9,8 +9,6 @@ not hold up the others.
 `ssh_server` creates a `CommandChannel` or `PortChannel` for each request, and starts its `run`.
 """
 
-from __future__ import annotations
-
 import signal
 from abc import ABC, abstractmethod
 from collections import deque

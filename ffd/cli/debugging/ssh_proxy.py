@@ -6,8 +6,6 @@ The SSH protocol ends in this process, so the daemon and the task see the calls 
 `ssh_server` serves the connection, and `ssh_channels` its channels. Only they import the optional `asyncssh`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

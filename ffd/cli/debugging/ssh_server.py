@@ -4,8 +4,6 @@ The connection is a pipe between two processes of one user, so it needs no authe
 daemon checks the user's permission for each channel. Whatever would make this process listen on a socket is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """The `ffd stack` command, which prints the Python stacks of a running task."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ The process prints the daemon's address when it is ready. When stdin closes, it 
 cleans up even if its parent is killed.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

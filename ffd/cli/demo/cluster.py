@@ -4,8 +4,6 @@ The clock fires timers in batches, once per tick, so that one scheduling cycle h
 task exits per second need only 5 cycles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """Generate the metric series of demo tasks on demand, from the start and end times that their logs also use."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -7,8 +7,6 @@ The daemon then loads this store and takes over the running attempts, as it woul
 have finished long ago are skipped, because they would no longer be visible.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ be generated from an attempt's start and end times:
     offset 12_345 ──► line 171 ──► "step 3420  loss 2.0127 ..."
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import anyio

@@ -4,8 +4,6 @@ At the default speed, these minutes are 30 hours of workload, and simulating all
 The points are therefore made up: a seeded wave of demand with noise, which ends at the cluster's actual load.
 """
 
-from __future__ import annotations
-
 import math
 import random
 

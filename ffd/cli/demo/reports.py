@@ -1,7 +1,5 @@
 """Make up the progress reports, and the GPU, CPU and memory use, of the running tasks in `ffd demo`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ async with cluster(directory, DemoOptions()) as daemon:
     ...  # Clients connect to daemon.address.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial

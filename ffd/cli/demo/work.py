@@ -4,8 +4,6 @@ All returned times are in real milliseconds, already divided by the demo's speed
 of the seed and a name, so a given attempt behaves the same way in every run.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -5,8 +5,6 @@ reply. Its output is the progress display. A newline on stdin cancels the run. I
 program is killed, this program exits and the run continues.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -3,8 +3,6 @@
 The child decodes the program's configuration, and encodes replies. `ffd.sdk.installed.child_process` is the other end.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -5,8 +5,6 @@ read-only server for the state directory. That server is replaced when the state
 closes, or on SIGTERM.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

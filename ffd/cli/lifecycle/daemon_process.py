@@ -4,8 +4,6 @@ Its stdout is a socket to the command that started it, the *owner*, and its stde
 started for a command and exits by itself. A *lasting* one runs until it is stopped.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -5,8 +5,6 @@
 * `report_unfinished` and the `print_` functions name the runs that need a daemon to continue.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import tempfile

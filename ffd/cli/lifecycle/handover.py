@@ -14,8 +14,6 @@ record of its own (see `runtime_choice`).
 A lasting daemon calls `remember_settings`, which writes the record. A temporary daemon reads it through `Handover`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Container

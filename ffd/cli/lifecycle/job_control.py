@@ -4,8 +4,6 @@ Bash sends SIGTERM to its stopped jobs when it exits, which would cancel a workf
 stopped command would also keep a temporary daemon from exiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import ExitStack

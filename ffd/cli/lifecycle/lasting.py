@@ -1,7 +1,5 @@
 """Run a lasting daemon, which the user starts and which runs until it is stopped."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import AsyncExitStack

@@ -5,8 +5,6 @@ sends the command's requests, and then calls `wait_for_stops` and `report_waitin
 `confirm_restarts` if a temporary daemon might restart an interrupted job.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Start a temporary daemon for a command, and tell the user when it starts and what becomes of it."""
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@
 means that the user has configured an address, which never has a substitute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, NoReturn

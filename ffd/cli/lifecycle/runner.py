@@ -5,8 +5,6 @@ the command's `begin` unless that has already returned a `Follower`, and shows t
 daemon is lost. `config.chosen` means that the user has configured an address, so no daemon is ever started.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

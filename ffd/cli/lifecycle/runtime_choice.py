@@ -5,8 +5,6 @@ A state directory remembers that its last daemon ran on Slurm, and with which se
 and refuses a switch that would run a task twice.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import tempfile

@@ -1,7 +1,5 @@
 """Keep `ffd web` and `ffd tui` working while daemons start and stop, by reading the state directory in between."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import AsyncIterator

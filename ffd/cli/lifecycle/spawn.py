@@ -9,8 +9,6 @@ The daemon shares a socket pair with the process that started it, its *owner*, a
 An error can take the place of either line. The daemon's end is in `daemon_process`.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -5,8 +5,6 @@ work can advance, or if it simulates nodes. Otherwise it stays until no work can
 `term` is the daemon's leader term, which has the loaded state. It is None while the daemon does not lead.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import ExitStack, suppress

@@ -4,8 +4,6 @@ Without it, `ffd submit` would find no daemon for a moment, or would submit to o
 on the state directory itself, so it also works on a full disk.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

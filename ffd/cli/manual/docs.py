@@ -1,7 +1,5 @@
 """The `ffd docs` command."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

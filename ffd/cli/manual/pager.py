@@ -1,7 +1,5 @@
 """Run the user's pager. Unlike `click.echo_via_pager`, this tells the caller whether the pager worked."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -8,8 +8,6 @@ A topic is a file's stem with an optional anchor. If two files share a stem, the
 A wheel has the pages in `ffd/_manual` (see docs/wheel_hook.py). A source tree has them at the same paths from its root.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

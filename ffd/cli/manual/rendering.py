@@ -1,7 +1,5 @@
 """Render Markdown for a terminal, so that nothing is cut off and examples can be copied."""
 
-from __future__ import annotations
-
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.markdown import CodeBlock, Heading, Markdown, TableElement
 from rich.padding import Padding

@@ -6,8 +6,6 @@ words is ranked lower but is not left out, because a user's words often differ f
 the commonest differences, `SYNONYMS` has the manual's word.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import NamedTuple

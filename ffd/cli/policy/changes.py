@@ -5,8 +5,6 @@ An *effect* is a warning such as "can preempt running work". `plan` calls `tenan
 tenants (see `limits`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

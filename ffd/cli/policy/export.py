@@ -3,8 +3,6 @@
 A schedule that a file cannot describe gets the value `keep`, which tells `apply` to leave it as it is.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@
 errors that only the daemon can find through the same object, inside `checking`, so that they have positions too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

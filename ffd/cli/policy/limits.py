@@ -7,8 +7,6 @@ A tenant *withholds* the quota that it or its descendants do not lend. Its *rese
 A quota's `bound` is the most that a tenant may use, including what it borrows, or None for no limit.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Read the daemon's present tenants, quotas, roles and schedules, which `plan` compares and `export` writes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 

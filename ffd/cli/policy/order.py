@@ -16,8 +16,6 @@ continues with the same edits.
 `plan` calls `ordered_edits`. A tenant is *declared* once an operator has configured it. `limits` defines *withhold*.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 from enum import IntEnum

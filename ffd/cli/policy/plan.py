@@ -9,8 +9,6 @@ that nobody has access to a project while its limits are missing:
 4. Revoke the caller's own `admin` roles, which the earlier requests may need.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 `plan` builds a `Request` for each change, which sends nothing yet. `send_all` then sends them in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple

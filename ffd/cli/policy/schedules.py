@@ -7,8 +7,6 @@ A schedule's *facts* are its fields as text, such as `{"cron": "@daily"}`. `plan
 file with the `stored_facts` of the daemon.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import posixpath

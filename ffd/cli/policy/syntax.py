@@ -1,7 +1,5 @@
 """The syntax of a policy file. These structs drive decoding, structural errors and the JSON Schema."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ warning: infer[0 and 1,999 more], score[7]: ...
 warning: 30 more warnings; see `ffd describe sweep.1` and `ffd items sweep.1/score`
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.core.text import counted, doubt_text, some

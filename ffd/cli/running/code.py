@@ -1,7 +1,5 @@
 """The `ffd code` commands, which preview a workflow file's code snapshot and restore a workflow's snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

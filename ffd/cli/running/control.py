@@ -4,8 +4,6 @@ Commands that change workflows print one result line for each REF argument. They
 determines the exit code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial

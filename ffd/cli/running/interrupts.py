@@ -8,8 +8,6 @@ SIGTERM cancels without asking, with two exceptions. If SIGHUP follows, as at a 
 Slurm, a command that a person has started only detaches, because a login node may end its processes at any time.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 The project's readers can see the workflow file, so keys are sent beside it (see `api.submit.run_keys`).
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -9,8 +9,6 @@ The `Follower` calls `begin`, then `told` for each event, and finally `ended`. M
 display, and fetches what events lack: reasons for waiting, training steps and the trials of sweeps.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 

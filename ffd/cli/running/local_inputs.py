@@ -1,7 +1,5 @@
 """Upload the local inputs of a Python workflow that a command sends. See `ffd.sdk.blob_store.local_inputs`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.client.client import Client

@@ -1,7 +1,5 @@
 """Handle a workflow that asks for more than this machine has, so that `ffd run` does not wait for it without end."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

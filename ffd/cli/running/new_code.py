@@ -1,7 +1,5 @@
 """Take a new code snapshot for a workflow that keeps its stored definition, as in `ffd retry REF --code DIR`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

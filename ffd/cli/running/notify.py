@@ -1,7 +1,5 @@
 """The `ffd notify` command, and the check behind the option `--notify`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ each change to the `View` selected by --progress. The terminal view is in `live`
 The variable `board` is the `WorkflowTracker`, which has the current state of each task.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Mapping

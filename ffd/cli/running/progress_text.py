@@ -1,7 +1,5 @@
 """Build the status text that progress views show for each task, such as why it is waiting or how far it has got."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.cli import hints

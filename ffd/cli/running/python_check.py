@@ -1,7 +1,5 @@
 """Warn if a workflow's tasks get the daemon's Python instead of the one that the user has activated."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@
 then refused if the run has been retried meanwhile. `remove_files` implements --files and --keep-best.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -5,8 +5,6 @@ the run minimizes or maximizes. A *setting* is a group of trials that differ onl
 is ranked by their mean. With --keep-best, `best_trials` chooses the trials that keep their files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -4,8 +4,6 @@
 file, `with_own_files` uploads any new code. The daemon does the rest of a repeat, in `api.submit.repeats`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The `ffd restart` command, which restarts a running task on its nodes and from its checkpoints."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

@@ -3,8 +3,6 @@
 The names come from whoever submitted the run, so nothing is written outside the directory.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Sequence

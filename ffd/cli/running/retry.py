@@ -6,8 +6,6 @@ For each run, `_update` uploads any new code. `_retry` then prints the preview, 
 discarded, and sends the retry. A command that follows the run does all this through `lifecycle.runner`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple

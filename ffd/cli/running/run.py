@@ -6,8 +6,6 @@ an exit code. `end` prints the results. If no address is configured and no daemo
 (`ffd run -- COMMAND`), or None for a file.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import TYPE_CHECKING, Any
 

@@ -9,8 +9,6 @@ For example:
 A command collects its options with `hints_for`, and `progress.Follower` passes them to `lines` at the end of the run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """The `ffd schedule` commands. A *schedule* is a stored submission with a `Timetable`, by which the daemon runs it."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Any
 

@@ -5,8 +5,6 @@ document that was submitted, so the check builds the workflow again from DIR and
 files in DIR, and never those of the stored snapshot, which may be someone else's.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import os

@@ -4,8 +4,6 @@
 uploads its code and submits it. `_Batch` sends them in turn. A *job* is the one-line form, `-- COMMAND`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

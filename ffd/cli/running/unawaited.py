@@ -11,8 +11,6 @@ A note is the file `~/.cache/ffd/unawaited/HOST/GROUP/DAEMON-RUN`. It holds the 
 because the system reuses process IDs. Notes are optional, so errors are ignored.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import zlib

@@ -1,7 +1,5 @@
 """Select the project's unfinished runs, for `ffd cancel --waiting` and `ffd wait --all`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

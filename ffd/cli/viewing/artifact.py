@@ -4,8 +4,6 @@ A *stored* artifact is in the blob store, and has an `ffd://` URI. A *failure ar
 what one replica of an unsuccessful attempt stored with `store_on_failure`. A *row* is one line of `ffd artifact ls`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

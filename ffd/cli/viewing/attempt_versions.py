@@ -1,7 +1,5 @@
 """Show which code and parameters each attempt ran, for `ffd describe`."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The columns of `ffd ls` that compare runs by their params and outputs, and the CSV form of the list."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

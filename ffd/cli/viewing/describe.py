@@ -4,8 +4,6 @@ The command collects several API responses in the dict `parts`. `-o json` prints
 `_workflow_text`, `_task_text` or `_item_text`. `Facts` are `Key: value` rows, and *trackers* are W&B and MLflow.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """The `ffd diff` command, which prints what the daemon finds to differ between two runs."""
 
-from __future__ import annotations
-
 import sys
 
 import click

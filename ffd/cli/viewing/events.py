@@ -3,8 +3,6 @@
 The stable export format is defined in `ffd.views.public_events`.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 `ffd describe` also uses the table columns defined here.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable, Sequence

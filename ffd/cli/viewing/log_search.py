@@ -5,8 +5,6 @@ means the same on every log, and a slow pattern delays only this command. For a 
 the blocks of lines that lack it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing

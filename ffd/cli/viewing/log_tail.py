@@ -4,8 +4,6 @@
 part of the log that was dropped. A progress bar redraws one line with carriage returns, and each drawing is a *state*.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing

@@ -8,8 +8,6 @@ The command builds a `Query`, which selects the logs, and passes its batches to 
 bar redraws one line with carriage returns, and each drawing is a *state*.
 """
 
-from __future__ import annotations
-
 import codecs
 import math
 import re

@@ -4,8 +4,6 @@ A *series* has the points of one metric of one item, and a *curve* is a series w
 are ffd's own measurements of GPUs, CPUs and memory.
 """
 
-from __future__ import annotations
-
 import csv
 import math
 import shutil

@@ -15,8 +15,6 @@ best setting: lr=1e-3 (mean 410)
 best trial: 3 (lr=3e-4 seed=2)
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

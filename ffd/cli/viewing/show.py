@@ -5,8 +5,6 @@ params and outputs (`compare`), and fits the rest to the terminal (`with_descrip
 appears only with `-o wide`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Mapping

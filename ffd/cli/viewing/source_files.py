@@ -1,7 +1,5 @@
 """Print the stored workflow files of a run or a schedule."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """The `ffd tui` command, which opens the dashboard implemented in `ffd.tui`."""
 
-from __future__ import annotations
-
 import locale
 import shlex
 import signal

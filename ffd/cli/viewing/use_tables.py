@@ -1,7 +1,5 @@
 """The sections of `ffd describe` that show measured use."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING

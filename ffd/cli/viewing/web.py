@@ -1,7 +1,5 @@
 """The `ffd web` command."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -7,8 +7,6 @@ command line, so the URL that the browser is started with has a second key, whic
 A repeat or retry gets this terminal's variables, as it would from a command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

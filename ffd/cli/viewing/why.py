@@ -4,8 +4,6 @@ It prints the answer in the API's `Explain` response: the cause, the start time,
 answer is built in `ffd.views.explain`.
 """
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from typing import TYPE_CHECKING

@@ -13,8 +13,6 @@ Suppose that `eval` runs for each checkpoint. What ffd must keep depends on how 
 `keeps_all` keeps a checkpoint after its readers have ended, and `chosen_by` says which scores make one the best.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ This path would give both items one directory. No other field names it, so each 
 instead. If another field does name it, the workflow relies on the location, and keeps it.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -3,8 +3,6 @@
 The *producer* is the task with `checkpoint.each`. A *reader* has `foreach: tasks.PRODUCER.checkpoints`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The compiler checks the scripts in a workflow file. The API server applies the s
 task runs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

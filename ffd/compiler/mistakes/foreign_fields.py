@@ -1,7 +1,5 @@
 """Give the hint for a field name of Kubernetes, Kubeflow, Argo or SkyPilot that a workflow file uses by mistake."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ffd.compiler import raw

@@ -1,7 +1,5 @@
 """Recognize a file that was written for Kubernetes or SkyPilot, so that it gets one error instead of many."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ A shell reads a missing variable as empty, so every item of this task would proc
     command: [bash, -c, "embed --offset $((JOB_COMPLETION_INDEX * 1000))"]
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

@@ -5,8 +5,6 @@
 another tool sets and ffd does not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import lru_cache

@@ -10,8 +10,6 @@ To find comparisons, an expression is reduced to its *shape*, which has one char
 `S` is a state, `L` a string literal, `@` the operator `in`, and `x` any other name or number.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@
 The YAML parser separately detects non-breaking spaces in keys and indentation.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ For example:
     run: train --out $(OUT)/model         the shell runs the command OUT, and passes `/model`
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from functools import lru_cache

@@ -8,8 +8,6 @@ Start with those functions, which are in this file. Then read `yaml_text` and `j
 with `tree`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property

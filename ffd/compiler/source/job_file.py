@@ -12,8 +12,6 @@ mainly by linking to the user's data.
 Outside the file, a command is one line with a shell's quoting, in which a sweep's name stands as `{lr}`.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

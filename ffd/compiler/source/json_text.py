@@ -3,8 +3,6 @@
 This is the slow path, used mainly to report errors. Most valid workflow files are decoded directly by msgspec.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -4,8 +4,6 @@ Each task of that JSON is on the line of its Python statement (see `ffd.sdk._aut
 is therefore right, but its column means nothing, and a hint that shows YAML or an expression would mislead.
 """
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

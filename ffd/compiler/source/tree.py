@@ -4,8 +4,6 @@ The YAML and JSON parsers both feed a `Builder`. It checks for duplicate keys, e
 goes, so parsing stops as soon as a file exceeds a limit. The validator uses `Positions` to locate its errors.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Mapping

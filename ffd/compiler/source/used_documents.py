@@ -11,8 +11,6 @@ selection reads the same `use` fields as the compiler. It needs no parameters, a
 compiles. Parsing a large file is slow, so async code should call these functions in a thread.
 """
 
-from __future__ import annotations
-
 import posixpath
 from typing import Protocol
 

@@ -6,8 +6,6 @@ Keys are always strings, and an alias shares the object of its anchor. Merge key
 The parser never recurses or constructs arbitrary objects. PyYAML is imported on first use.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

@@ -5,8 +5,6 @@ same `SubworkflowReader` as the compiler, so it sees the same copies, but it rea
 tasks. It reports no errors, because the compiler finds them afterward.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.compiler.decoding import read_as

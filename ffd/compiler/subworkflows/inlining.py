@@ -19,8 +19,6 @@ parent reads from it. It is *declared* in the sub-workflow's top-level `outputs`
 outputs.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

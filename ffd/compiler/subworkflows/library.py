@@ -3,8 +3,6 @@
 This module reads no files, because a submission includes all of its sub-workflow files.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol

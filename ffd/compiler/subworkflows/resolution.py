@@ -11,8 +11,6 @@ The compiler calls `SubworkflowReader.read_all`, and later `check_deferred_param
 are those like `data`. `inlining` then adds the tasks to the parent's graph.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

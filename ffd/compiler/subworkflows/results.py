@@ -15,8 +15,6 @@ The `outputs` of the main file are the run's results. `RunResultReader` compiles
 evaluates them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ Sub-workflows with only one copy, or with `share_run_dir: true`, share the paren
 each other's files. `inlined` is the workflow after the tasks of all copies have been added to it.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

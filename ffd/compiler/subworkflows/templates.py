@@ -11,8 +11,6 @@ A `Child` is the compiled sub-workflow. Its `prefix` is `trial_n__` here, and it
 parameter whose value is only known at run time. `workflow.copies.computed_copies` makes the copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ They hold that run's name, directory and outputs. A cached task gets them only i
 only then does its cache key cover that run (see `cache_key`).
 """
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from typing import Final

@@ -24,8 +24,6 @@ reachable through `TaskFingerprint.legacy`. `misses` names the same parts, to ex
 `with_inputs` extends that key for a program that reads its params through the SDK.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b

@@ -7,8 +7,6 @@ A result from before storage format 6 never expires. Its project is known only f
 If it has none, it counts as a result of its team's top-level project, whose roles cover all projects of the team.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -18,8 +18,6 @@ The core reads no files. `ChangedReads` is the daemon's report on a result's fil
 `gone` or could not be read (`unchecked`), and the outputs that were `overwritten`.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ For `matrix: {lr: [0.1, 0.2], repeat: [1, 2]}`:
 Unless the identity is `index`, an item keeps its cached result when it moves to another position.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Literal

@@ -8,8 +8,6 @@ A key is one hash, so each result is stored with a short digest of every part, b
 Only names are stored and shown, never values. The digests play no part in deciding whether a result is reused.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any, Final
 

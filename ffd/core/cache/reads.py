@@ -9,8 +9,6 @@ The runtime records them (`ffd.host.read_recorder`). The daemon adds the paths t
 `ReplicaExited.named_reads`, and compares them all before each cache hit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd._portable.command_words import join_path, parse_command

@@ -10,8 +10,6 @@ Two indexes find a result without its key. A *series* is the results of one task
 *slot* is the results of one item in all runs of a workflow (see `misses`).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any

@@ -5,8 +5,6 @@ Releases before 0.7.0 passed a selected dict with sorted keys, so their results 
 They passed a whole `config` unchanged, so its cache key stays, and `hit_checks` rejects a result with another order.
 """
 
-from __future__ import annotations
-
 from ffd.core.expr import references
 from ffd.core.expr.key_order import has_unsorted_keys, key_lists
 from ffd.core.roles import role_tasks

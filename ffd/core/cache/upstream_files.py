@@ -8,8 +8,6 @@ author wrote `needs`, so it may also read `model`. The key therefore includes th
 sub-workflow, this applies to each of its main tasks.
 """
 
-from __future__ import annotations
-
 from ffd.core.spec import Task
 from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveWorkflow

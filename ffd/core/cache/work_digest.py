@@ -10,8 +10,6 @@ has the form COMMAND.INPUTS:
 Unlike a cache key, the digest stays the same if a dependency runs again with the same result.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 

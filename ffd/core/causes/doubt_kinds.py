@@ -4,8 +4,6 @@ Workflow files name them in `accept_doubts`, so never remove one. A kind marked 
 the runs of earlier releases can have it.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, get_args
 
 DoubtKind = Literal[

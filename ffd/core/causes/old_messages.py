@@ -4,8 +4,6 @@ No other module may decide by the text of one of ffd's messages. The texts here 
 them, even when today's messages change, and give each new fact a typed field instead.
 """
 
-from __future__ import annotations
-
 import re
 
 from ffd.core.causes.reasons import KnownReason, Reason

@@ -19,8 +19,6 @@ and otherwise 20, because the program may have handled it. When ffd parses an ex
 gets a reach of 100, because the excerpt may have left out the top-level frame.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

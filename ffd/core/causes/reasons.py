@@ -4,8 +4,6 @@ For example, a `timeout` with the reason `idle` means that the program hung, so 
 With the reason `run-time`, the gang gives them up.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Literal
 
 KnownReason = Literal[

@@ -12,8 +12,6 @@ A *pool* is a set of equal nodes, which `pool.node` describes. A batch system le
 A task also stays off nodes with more GPUs than a job of its own would have, because it would keep them billed.
 """
 
-from __future__ import annotations
-
 import math
 from fractions import Fraction
 from typing import Final, NamedTuple

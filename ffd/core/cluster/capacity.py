@@ -11,8 +11,6 @@ restores it:
 A bounded change log records which nodes were modified, so that the scheduler can update its caches incrementally.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable
 from types import TracebackType

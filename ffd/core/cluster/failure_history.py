@@ -16,8 +16,6 @@ Each node's failures are stored in one row. Only `State.apply` and `State.load` 
 the length of a quarantine and the limits on how much of the cluster can be in quarantine.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 

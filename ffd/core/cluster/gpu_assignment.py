@@ -5,8 +5,6 @@ fits. MIG slices are assigned in index order. *Filled* GPUs, whose memory is in 
 These functions do not modify the node's free capacity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from ffd.core.cluster.node_capacity import NodeCapacity

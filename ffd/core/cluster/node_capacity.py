@@ -12,8 +12,6 @@ the node. With one of 4 GPUs filled, single trials therefore share the other thr
 GPUs are filled, none is avoided. Lost GPUs (`Node.lost_gpus`) count as in use, like quarantined ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import Any, Literal

@@ -16,8 +16,6 @@ are keyed by node name, so a lost node still has its record when it rejoins. The
 loaded or an event is applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Literal
 

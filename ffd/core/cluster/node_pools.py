@@ -10,8 +10,6 @@ therefore described as equal *parts*, each of which must fit on one node. With 8
     4 replicas x 8 GPUs, same-rack  4 parts of 1 replica, but only in a pool whose labels name one rack
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import NamedTuple
 

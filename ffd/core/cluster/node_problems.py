@@ -13,8 +13,6 @@ gets no new work. For some kinds, an operator can *override* that with `ffd node
 fields reports one problem. Problems do not count toward a quarantine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

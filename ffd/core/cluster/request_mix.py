@@ -5,8 +5,6 @@ whenever their total reaches a threshold, so old requests lose weight without th
 stored. After a restart, they are learned again, starting with the active work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from ffd.core.role_request import RoleRequest

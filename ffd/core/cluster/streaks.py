@@ -24,8 +24,6 @@ points to something that the nodes share. Starts are then *paced*: each user has
 Nothing here is stored, so a new leader counts from zero. `handlers.faults.early_errors` acts on the streaks.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ A partition has three H100 nodes and one A100 node, so the *usual* model for `gp
     an item fails there                    that costs no retry, and all items of the task now need the usual model
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.cluster.batch_pools import BatchFit, pack

@@ -6,8 +6,6 @@ specific rack. Domains are numbered so that placement can process them as arrays
 Only placement builds a `Level`. numpy is imported there, so that reading the saved state does not load it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

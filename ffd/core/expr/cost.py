@@ -7,8 +7,6 @@ based on the input sizes and the loop structure.
 A `Meter` also limits the combined cost of the evaluations in one step of the core.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

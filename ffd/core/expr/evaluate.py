@@ -7,8 +7,6 @@ A `Program` names its inputs by *slots*, which are placeholder variables such as
 them with the workflow's values and the results of ffd's own functions, and then runs the CEL library.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import partial

@@ -4,8 +4,6 @@ They are `sum`, `min`, `max`, `argmin`, `argmax`, `avg`, `range` and `replace`, 
 variable. Each function has a bounded cost and raises `ExprError` for invalid input.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -11,8 +11,6 @@ The expression is evaluated a second time, with a tag in each input dict. The ta
 A dict without a tag gets the order of the first literal or input that has the same keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import pairwise

@@ -7,8 +7,6 @@ variables to fetch before evaluation, the calls that ffd computes in Python, and
 usually character offsets in the source.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The limits reference is generated from the comments on the fields of `ExprLimits`.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

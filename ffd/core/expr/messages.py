@@ -1,7 +1,5 @@
 """Translate the CEL library's compile errors into user-facing messages and hints."""
 
-from __future__ import annotations
-
 import re
 
 from ffd.core.expr.lexer import FUNCTIONS

@@ -15,8 +15,6 @@ This package works around two behaviors of cel-expr-python, each covered by a te
 - Maps iterate in random order, so `map` and `filter` are compiled as `(target + []).map(...)`, which rejects maps.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache, lru_cache
 from typing import Any

@@ -3,8 +3,6 @@
 `Scope.of_spec` creates one scope per workflow, and `for_task` or `for_task_once` specializes it for a task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ expressions in shell scripts.
 `Template.parts` alternates between literal text and expressions, so the odd indices are the expressions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -9,8 +9,6 @@ In a block scalar (`|`), each further line of the text is indented. Unquoted tex
 as `true`, `5` or `[1, 2]`, keeps that meaning.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from functools import lru_cache

@@ -4,8 +4,6 @@ A sub-workflow with `foreach` gets one *copy* of its tasks for each element of t
 represents the whole sub-workflow and waits for all copies.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.expr import ExprError
 from ffd.core.handlers.step_context import StepContext

@@ -8,8 +8,6 @@ calls `check_weakened_gates` and `standing_rejections`, so that it cannot bypass
 `approve`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.commands import Approve, Retry

@@ -8,8 +8,6 @@ number, or one of these values:
     STEP_NOT_COMPARABLE (-1)    The program does not count its steps from the beginning of the training.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -13,8 +13,6 @@ batch of items (see `core.queue.deferred_work`). The cache key and the cache its
 the index of an item in its task.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

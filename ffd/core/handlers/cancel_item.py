@@ -4,8 +4,6 @@ The item fails with the cause `item-cancelled` and is not retried automatically.
 even with `fail_fast`. Once they have ended, the task fails like any task with a failed item.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import CancelItem
 from ffd.core.events import AttemptStopping, ItemEnded
 from ffd.core.handlers.control import respond_done, target_workflow

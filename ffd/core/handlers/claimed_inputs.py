@@ -8,8 +8,6 @@ path. A task that reads the artifact needs both forms to detect a conflict:
     $HOME/m-${{ x }}    $HOME/m-3                                    /home/me/m-3
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

@@ -17,8 +17,6 @@ later steps (see `DeferredWork`). `vertex.producer` is set on a checkpoint reade
 of another task, and names that other task (see `checkpoints.readers`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Any

@@ -6,8 +6,6 @@ A workflow's *round* increases each time it is retried after it has ended. A com
 that round. `Retry.mended` is the updated workflow file, if the user gave one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Any
 

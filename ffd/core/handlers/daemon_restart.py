@@ -3,8 +3,6 @@
 Throughout, `attempt` is an attempt's ID, `running` is its stored state, and `live` is its workflow.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from ffd.core import effects

@@ -4,8 +4,6 @@ Other handlers call `raise_doubt` or a `raise_for_` variant. `doubt_found` and `
 outside the core. A task *accepts* a kind of doubt by listing it in `accept_doubts`, and then never gets it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -1,7 +1,5 @@
 """Handle `DropResults`, which removes entries from the result cache."""
 
-from __future__ import annotations
-
 from ffd.core.commands import DropResults, ResultsRemoved
 from ffd.core.events import ResultsDropped
 from ffd.core.handlers.step_context import StepContext

@@ -4,8 +4,6 @@ They change only the workflow's row, from which `Listing.keep_ms` is derived. Th
 finished workflow is loaded for the change and unloaded again in the same step.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.core.commands import Remove, RemoveFiles, SetAfter, SetDescription, SetTag, SetTtl

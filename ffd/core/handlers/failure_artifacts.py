@@ -8,8 +8,6 @@ An upload can take minutes, so the task wrapper reports the program's failure fi
     rank 1 exits                     `completed_cause` adds the log's tail, but a kill does not change the cause
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ The cause is a `timeout`, so the failure is the task's own and its `retry` rules
 because the purpose of the stop is to free its GPUs.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext

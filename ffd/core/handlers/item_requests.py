@@ -9,8 +9,6 @@ byte per item, so a large sweep writes no item rows. That byte is the item's *re
 request among the task's requests, counting from 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

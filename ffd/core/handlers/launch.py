@@ -9,8 +9,6 @@ attempt *claims* the shared paths that it uses, so that no other attempt overwri
 Throughout, `attempt` is an attempt's ID, `running` is its stored state, and `live` is its workflow.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import effects

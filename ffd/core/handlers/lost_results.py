@@ -10,8 +10,6 @@ attempt's stored artifacts stay with its item, as after `store_on_failure`.
 An output that the program never set, or that is NaN or None, is only a warning: the program may have meant that.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ The warning is one of the attempt's warnings, and stays with the item however th
 both a slow run and a failure.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext

@@ -3,8 +3,6 @@
 The cache key of a task with such a secret includes the submitter, so that other users do not get its result.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext

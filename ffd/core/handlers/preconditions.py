@@ -1,7 +1,5 @@
 """Checks shared by the command handlers: idempotency keys, daemon limits and tenant limits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.commands import Command

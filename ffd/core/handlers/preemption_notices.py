@@ -11,8 +11,6 @@ The scheduler runs after the commands of a step have been answered, so the step 
 `announce` records each preemption, and `add_to_answers` amends the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ and keeps its nodes. Checkpoints count only for tasks that have the `checkpoint`
 ceased to work. After a failure, `completion` calls `assess_attempt`, which sums this up for the retry.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -16,8 +16,6 @@ To *watch* an item is to set these timers. A task is *open* from when its items 
 is `ready` while it is pending. `live` is a workflow in memory, and `name` is the name of one of its tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -8,8 +8,6 @@ limit, and calls `start_recovery`. `ffd restart` calls `hold_for_restart` before
 `review_recoveries` to end and plan the holds, and `update_after` when a scheduler decision affects them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -15,8 +15,6 @@ A report is stale if it is about any attempt other than the item's current one. 
 attempt. `context.emit` updates these objects at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import islice
 from typing import Any, cast

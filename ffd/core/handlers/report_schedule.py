@@ -3,8 +3,6 @@
 The daemon keeps the schedules outside the core's state, so this only emits an event for publication.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import ReportSchedule, ScheduleReported
 from ffd.core.events import ScheduledRunOmitted, SchedulePaused, ScheduleTaken
 from ffd.core.handlers.step_context import StepContext

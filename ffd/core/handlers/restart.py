@@ -12,8 +12,6 @@ new workflow file, and `review` describes what it changes. Both are None without
 of the item to restart, or `ALL_ITEMS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

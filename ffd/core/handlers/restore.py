@@ -13,8 +13,6 @@ Checkpoint directories stay: a lost attempt's checkpoint is as good as that of a
 The daemon finds the loss and skips the commit numbers (`daemon.write_path.restores`).
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.handlers.run_times import late_exit_ms
 from ffd.core.handlers.step_context import StepContext

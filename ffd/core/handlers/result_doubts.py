@@ -4,8 +4,6 @@ For a replica that exits with 0, `report_handlers` calls `exit_doubts` and `cras
 that a shell script has hidden. When a sweep ends, `completion` calls `check_trials_differ`.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Final

@@ -8,8 +8,6 @@ with the next `Submit` of that name. That value can become outdated while the co
 The command therefore also says how many unloads the daemon had seen, and is rejected if there has been another one.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from ffd.core.commands import Submit

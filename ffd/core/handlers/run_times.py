@@ -10,8 +10,6 @@ An attempt ends when its last replica exits, not when the leader learns of that.
 When the clock is stepped, the timestamps of unfinished work move with it (`state.apply_clock`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core import events as ev

@@ -1,7 +1,5 @@
 """Turn a running task's calls through the SDK into events. A call from a stale attempt is refused (invariant S11)."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.report_handlers import warnings_of_outputs

@@ -4,8 +4,6 @@
 handlers later, in order. The queue avoids deep recursion when one skipped task causes a long chain of skips.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import Answer
 from ffd.core.effects import AnyEffect, Launch
 from ffd.core.events import AnyEvent

@@ -6,8 +6,6 @@ The API and other handlers also use the checks of a submission in advance: `chec
 `cluster_warnings` and `preview_budget` change nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container
 from itertools import islice
 

@@ -5,8 +5,6 @@ A run's row has its tags, which keep it from expiring. `daemon.backend.tags` fin
 That run is `command.holder`. Both runs may have finished, so they are loaded for the change and then unloaded.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import SetTag, Tagged
 from ffd.core.events import TagAdded, TagRemoved, TtlChanged, WorkflowForgotten
 from ffd.core.handlers.control import remember_key

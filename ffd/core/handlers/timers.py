@@ -6,8 +6,6 @@ For the timer's attempt ID, `state.current` returns (workflow, task, item, attem
 item's latest attempt, so a timer with another number is out of date.
 """
 
-from __future__ import annotations
-
 from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.node_health import end_at_ms

@@ -14,8 +14,6 @@ a spare item cannot affect the result. It is skipped, even if it has failed, and
 An item that came with other values is not spare, because the queue may lack some of them.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

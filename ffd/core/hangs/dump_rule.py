@@ -12,8 +12,6 @@ A replica without any dump sends no report, and neither does one whose node is f
 other replica has.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -15,8 +15,6 @@ On GPUs, another thread runs the backward pass, so the main thread looks the sam
 One replica in `backward` is then too little evidence to blame another.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 can have several. Each gang role in `judged_replicas` is judged alone, and `only_verdict` combines the results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

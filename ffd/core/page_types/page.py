@@ -1,7 +1,5 @@
 """The base class of the API response types. Import it from `pages`."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The page that describes a node's early errors. `pages` exports it."""
 
-from __future__ import annotations
-
 from ffd.core.page_types.page import Page
 
 

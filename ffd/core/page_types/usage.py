@@ -1,7 +1,5 @@
 """The API response types for measured use, idle and reserved GPUs, and usage reports. Import them from `pages`."""
 
-from __future__ import annotations
-
 from ffd.core.page_types.page import Page
 
 

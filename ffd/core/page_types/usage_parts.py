@@ -1,7 +1,5 @@
 """Name the parts of the cluster's GPU-hours, for the tables of `ffd usage` and `ffd simulate`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.core.page_types.usage import ClusterUsage

@@ -13,8 +13,6 @@ The state and the handlers add work when a step's budget runs out, and `handlers
 Loading the stored rows reconstructs the deferred work, so a crash between batches loses nothing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final

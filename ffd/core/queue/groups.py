@@ -23,8 +23,6 @@ argument `truth`.
 A *dry run* simulates scheduling on the real queue, and an `UndoLog` (`journal`) then reverts its changes.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Hashable, Iterator
 from functools import partial

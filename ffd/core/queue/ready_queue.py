@@ -12,8 +12,6 @@ A group is *blocked* if its gangs do not fit, and *held back* if they fit but wo
 is saved with change counters, `ClusterCapacity.version` and for the latter also `stamp`, and holds until they change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The scheduler asks `allows` before a search and then calls `charge`. It can `refund` a search that led to a preemption.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SEARCH_INTERVAL_MS: Final = 250

@@ -13,8 +13,6 @@ the totals. To bound their size, old days are merged into periods of 30 days, an
 dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import zip_longest
 

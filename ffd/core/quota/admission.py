@@ -21,8 +21,6 @@ A GPU counts toward two quotas: `gpus`, and that of its model, such as `gpus/h10
 a `QuotaBlock` (a "block") to refuse a request, and None to allow it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final

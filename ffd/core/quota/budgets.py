@@ -7,8 +7,6 @@ Amounts in `_millis` are thousandths of a GPU-hour. *Extra* hours are granted fo
 `reached_percent` is the highest of the `THRESHOLDS` that its use has reached in the period of `reached_at_ms`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final

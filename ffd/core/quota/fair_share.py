@@ -17,8 +17,6 @@ See Ghodsi et al., "Dominant Resource Fairness", NSDI 2011. For the extension to
 "Hierarchical Scheduling for Diverse Datacenter Workloads", SoCC 2013.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.quota.tenant_tree import Tenant, TenantTree

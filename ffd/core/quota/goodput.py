@@ -14,8 +14,6 @@ hid an attempt's end. For example:
 their size does not depend on the number of attempts, and they need no event log. `TimeTotals` describes the fields.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from operator import attrgetter

@@ -3,8 +3,6 @@
 A *product* is the full name of a node's GPUs, such as `NVIDIA-A100-SXM4-80GB`. Several products can share one *model*.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -25,8 +25,6 @@ The strict order prevents most preemption loops (invariant L7). A preemption can
 `scheduler.preemption` has further rules.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.quota.tenant_tree import Tenant

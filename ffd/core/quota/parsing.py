@@ -9,8 +9,6 @@ A budget has the same syntax, as in `gpu-hours/month = 20000`, and the fields `.
 Units are defined in `core.resources`, and quotas are validated in `core.handlers.cluster.tenants`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any

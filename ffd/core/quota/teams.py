@@ -16,8 +16,6 @@ For example, with a limit of 60 live tasks:
     research 60, robotics 30      speech      20      20
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ that shares go before priority. Project names cannot contain `@`, so nobody can 
 Without the rule, shares order only the gangs of equal priority (see `scheduler.user_order`).
 """
 
-from __future__ import annotations
-
 from ffd.core.model import Attempt
 from ffd.core.quota.tenant_tree import Tenant, TenantTree
 from ffd.core.spec import Task

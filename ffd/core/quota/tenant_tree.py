@@ -18,8 +18,6 @@ The tree also keeps a moving average of each tenant's usage (*usage decay*), and
 so that the scheduler updates only their part of its queue order (`take_changed`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial

@@ -11,8 +11,6 @@ Time is measured in ticks of 1/64 of a half-life. The average is updated lazily,
 Integer arithmetic gives the same result on every machine and lets the average reach the usage exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 TICKS = 64  # per half-life

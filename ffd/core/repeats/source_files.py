@@ -6,8 +6,6 @@ part of it, the files follow a run through retries, the archive, backups and del
 The files never decide whether two definitions are equal. Compare and hash the result of `without_source`.
 """
 
-from __future__ import annotations
-
 import codecs
 import zlib
 

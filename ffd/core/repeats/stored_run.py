@@ -5,8 +5,6 @@ packages, and comes from a *resolver* task that ffd adds to the workflow. A repe
 versions. `reusable_tasks` predicts the repeat's cache hits, which overwrite none of the earlier run's files.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

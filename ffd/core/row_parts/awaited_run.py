@@ -1,7 +1,5 @@
 """The part of a workflow's stored row that describes a run for which it waits."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The part of a tenant's stored row (`model.TenantRow`) that holds a budget."""
 
-from __future__ import annotations
-
 import msgspec
 
 

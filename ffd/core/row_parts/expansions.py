@@ -1,7 +1,5 @@
 """The part of a workflow's row that lists the copies of each sub-workflow whose `foreach` list a task has computed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

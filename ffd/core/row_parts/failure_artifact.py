@@ -1,7 +1,5 @@
 """The part of an item's stored row (`model.Item`) that lists what its unsuccessful attempts have stored."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The parts of an item's stored row (`model.Item`) that record how its work progresses across attempts."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """What can be wrong with a node. `cluster.node_problems` has the rules."""
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 import msgspec

@@ -3,8 +3,6 @@
 A *symptom* is an exception that only says that another process has failed, or that this one is being stopped.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The part of an attempt's stored row that says what PyTorch's flight recorder showed (see `hangs.dump_rule`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

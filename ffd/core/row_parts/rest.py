@@ -1,7 +1,5 @@
 """A short time in which hardware gets no new work, after early errors in a row. See `handlers.faults.rests`."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -4,8 +4,6 @@ A *service* is a part of a gang that supports the rest, such as an inference ser
 restart within the attempt. A replica that keeps failing reports only some restarts (see `_runner.service_restarts`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The part of a task's stored row (`model.Task`) that a restore from a backup adds."""
 
-from __future__ import annotations
-
 import msgspec
 
 

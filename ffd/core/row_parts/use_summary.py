@@ -1,7 +1,5 @@
 """The stored summary of what an attempt was measured to use."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -28,8 +28,6 @@ A *shape* is a gang's resource request, and a *lane* is one user's queue of simi
 A reservation's `counts_on` lists the attempts that must end before its gang can start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

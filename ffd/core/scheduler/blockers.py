@@ -10,8 +10,6 @@ days. The *original* blockers are those that are no guests and already ran when 
 justify another guest that cannot be stopped. Otherwise one guest could justify the next, and the gang would starve.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.core.scheduler.backfill import Reservation

@@ -41,8 +41,6 @@ Terms:
   change. A result that is saved with these counters (`blocked_at`, `held_at`) is valid until they rise.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.cluster.failure_history import Device

@@ -15,8 +15,6 @@ Gangs that would fit on hardware in a short rest wait for it. While starts are p
 A *rest* keeps work off hardware with early errors, and *pacing* slows all starts during an outage (see `probes`).
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

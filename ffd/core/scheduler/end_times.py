@@ -7,8 +7,6 @@ Entries are deleted lazily. A list can therefore contain attempts that have ende
 that has begun to stop.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 
 from ffd.core.model import FOREVER_MS, AttemptId

@@ -5,8 +5,6 @@ The search for victims enters a `SimulatedEviction`, calls `end` and `undo` for 
 with the rule that allows its preemption and ends with its attempt's ID (see `victim_rules`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -7,8 +7,6 @@ Gangs with one resource request (shape) share a reservation, however long they r
     13:00  The 1-hour gang starts on n0. The reservation on n1 stays, because the 10-hour gang still needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ffd.core.queue.groups import Entry, Shape

@@ -18,8 +18,6 @@ the GPU models for which the tenant has enough quota, or is None if any model wi
 and limit how long a cycle runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from typing import Final

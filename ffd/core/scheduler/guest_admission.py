@@ -22,8 +22,6 @@ the reservations in its way, and then `terms` to decide. A *blocker* is a runnin
 can start, and a `Window` says how long a guest may be expected to take.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -12,8 +12,6 @@ A gang has *cover* if it is within a nominal quota. `shape` is a resource reques
 a way to recover from a stop ("declared"), forbids stops ("refused"), or does neither ("undeclared").
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.core.model import AttemptId

@@ -17,8 +17,6 @@ must end before its gang can start. It has `victims` if it comes from a preempti
 Changes made inside a `trial()` block are simulated, and are undone when the block ends.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import FOREVER_MS, AttemptId, Place
 from ffd.core.queue.groups import (
     ENTRY_TASK,

@@ -14,8 +14,6 @@ of a batch system have stricter rules, because a gang can get a new allocation i
 the task's *usual* model. A *substitute* is a node with another model, taken because the usual one was busy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

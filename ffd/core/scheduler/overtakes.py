@@ -12,8 +12,6 @@ The estimate is too high if later workflows finished without starting anything d
 `starvation_ms` for its hold.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW

@@ -9,8 +9,6 @@ A *lane* is one user's queue of similar gangs. If the queue is not ordered by fa
 share their lanes and no further gangs preempt.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -11,8 +11,6 @@ For example, a gang with 5 minutes of `patience_ms` left waits for nodes that sh
 nodes that should be free in 10.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ffd.core.queue.groups import ENTRY_WORKFLOW

@@ -3,8 +3,6 @@
 `Visibility` keeps the descriptions from naming workflows and tenants that the user has no permission to see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ To *reclaim* is to preempt a gang that has a weaker quota guarantee (see `quota.
 was not created by preemption. `lane` and `live` are the queue and the workflow of the gang that wants to start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

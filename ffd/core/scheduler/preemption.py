@@ -26,8 +26,6 @@ Terms:
 * `runs_count` is how often the pending gang has run before.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Container, Iterator
 from itertools import takewhile

@@ -25,8 +25,6 @@ Terms:
 A dry run ignores the cache and the rate limits, and records nothing for later cycles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from operator import attrgetter
 

@@ -13,8 +13,6 @@ A *lane* is one user's queue of similar gangs. A reservation is *late*, or postp
 overran their estimates. If it then moves to other nodes, its earlier placements stay reserved too (`also_kept`).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.core.model import FOREVER_MS, AttemptId, Place

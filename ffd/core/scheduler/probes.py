@@ -21,8 +21,6 @@ queue. A *lane* is one user's queue of similar gangs, a *shape* is their resourc
 first.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cache, partial

@@ -3,8 +3,6 @@
 `scheduler.cycle` creates proposals, and `core.step` verifies each one just before applying it (design rule 10).
 """
 
-from __future__ import annotations
-
 from ffd.core.model import AttemptId, Guest, Place
 from ffd.core.queue.groups import Lane
 from ffd.core.quota.admission import check_quota

@@ -27,8 +27,6 @@ Sort keys and closed branches are cached. Code that caches a result sets `Branch
 discard the result when the tenant's usage or settings change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final

@@ -8,8 +8,6 @@ can be a lower bound. Gangs that can never start are not counted, because the sc
 minus a *bonus* for waiting (aging). Ties go to the user with the lowest *turn* (see `user_order`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple

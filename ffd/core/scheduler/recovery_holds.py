@@ -25,8 +25,6 @@ The item's row stores the failed placement (`Item.recovery`). `recovery_plan` de
 `handlers.recovery` starts and ends holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple

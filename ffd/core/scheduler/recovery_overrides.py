@@ -11,8 +11,6 @@ A *lane* is one user's queue of similar gangs, a *candidate* is its first gang, 
 request. `live` is always the pending gang's workflow. A recovering gang has its own hold and overrides no others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from ffd.core.model import AttemptId, Place

@@ -17,8 +17,6 @@ other gangs away. The gang itself starts wherever the normal placement finds roo
 (`fit_counts`) and on the empty node (`capacity`). `missing` has the number of replicas of each node to replace.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Sequence
 from typing import NamedTuple

@@ -11,8 +11,6 @@ For a GPU gang, attempts without GPUs are ignored unless their node is short of 
 small CPU tasks on the same nodes therefore neither slow down the search nor get preempted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice

@@ -4,8 +4,6 @@ Without them, the simulation would forget how often each gang has been overtaken
 The reservations of preemptions are left out, because they last only for a grace period.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.model import AttemptId, Place

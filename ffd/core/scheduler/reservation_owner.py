@@ -3,8 +3,6 @@
 A reservation belongs to a resource request (a *shape*) and not to one gang, so its owner depends on the queue order.
 """
 
-from __future__ import annotations
-
 from ffd.core.queue.groups import ENTRY_RANK, Entry, Lane, Shape
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.queue_order import Candidate, bonus_of, head_of, path_of

@@ -10,8 +10,6 @@ The reason is that the order between projects changes with their shares. With a 
     10:41  Other jobs fill the three nodes, and the gang's wait starts again.
 """
 
-from __future__ import annotations
-
 from ffd.core.queue.groups import Shape
 from ffd.core.role_request import RoleRequest
 from ffd.core.scheduler.fit.fit_index import fit_index_of

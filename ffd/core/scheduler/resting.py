@@ -13,8 +13,6 @@ that does not fit ends the rests that are in its way if
   user's last early error. So a loop of editing and failing never waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice

@@ -15,8 +15,6 @@ The scheduler looks for room inside `exclude_suspect`, which closes the hardware
 then passes its proposal to `move_retry`, which applies the mere preferences.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -15,8 +15,6 @@ A *lane* is one user's queue of similar pending gangs. A *search* looks for atte
 The review requests one by adding the lane to `preemption_checks`, and the next scheduling cycle carries it out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

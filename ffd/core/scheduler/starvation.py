@@ -24,8 +24,6 @@ Holds are granted in the *review*, which runs about once a minute. A hold's *pla
 will start (`places`), when (`start_at_ms`), and which running attempts must end first (`counts_on`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -15,8 +15,6 @@ A *lane* is one user's queue of similar gangs, and a gang's *rank* is its negate
 priority *points* as other gangs of its project start.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.queue.groups import AgingBonus, Key, Lane

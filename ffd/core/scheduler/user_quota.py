@@ -8,8 +8,6 @@ An `entry` is a pending gang in its *lane*, which is one user's queue of similar
 gang's `shape` is its resource request, whose `owner` is set if the gang is recovering. GPUs are counted in thousandths.
 """
 
-from __future__ import annotations
-
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.tenant_tree import Tenant

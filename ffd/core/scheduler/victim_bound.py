@@ -7,8 +7,6 @@ losing jobs once it is back within its own quota, so at most 248 GPUs can become
 The GPUs must also be in the right places. A replica of 8 GPUs gains nothing from nodes on which one task must stay.
 """
 
-from __future__ import annotations
-
 from math import gcd
 
 from ffd.core.quota.guarantee import common_ancestor

@@ -22,8 +22,6 @@ gang's *claims* map each ancestor to the guarantee that it would have once it ha
 ID, workflow).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import itemgetter
 from typing import Final

@@ -25,8 +25,6 @@ is one set of nodes that could hold the gang, and a *pass* is one greedy try in 
 replicas with the nodes that it may use.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from heapq import heappop, heappush

@@ -12,8 +12,6 @@ In a compiled script, each expression is a reference to an environment variable.
 reference and says how Bash would use it. `arithmetic_error` then checks the variable's value against that use.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

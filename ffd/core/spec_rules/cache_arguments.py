@@ -7,8 +7,6 @@ The key covers `y`. The compiler warns about `x`. The constant `z` matters only 
 same, which a cache hit then reports (`core.cache.hit_checks`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The compiler has replaced each `${{ }}` in a script by a *reference* to a variab
 fields, the functions here show an expression as `$`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

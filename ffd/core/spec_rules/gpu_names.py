@@ -12,8 +12,6 @@ matches if it is the model, or if each of its words is a word of the product, in
 A node without a product, such as a simulated one, matches only its model.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -7,8 +7,6 @@ Here `Task.request_fields` has the templates for `gpus` and `memory`, and `Task.
 `handlers.item_requests` evaluates the templates whenever an item becomes ready, and `request_of` combines both parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

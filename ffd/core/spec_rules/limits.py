@@ -3,8 +3,6 @@
 The limits reference is generated from the comments on the fields.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.expr import LIMITS, ExprLimits

@@ -3,8 +3,6 @@
 The compiler checks a literal value. The core checks the value of an expression when the task starts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The CLI and the daemon both call `resolve_params`, so they report the same error
 library's RE2 engine, which runs in linear time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any

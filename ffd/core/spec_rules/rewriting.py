@@ -3,8 +3,6 @@
 The compiler does this when it inlines a sub-workflow, and the core when it adds copies to a running workflow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import blake2b

@@ -3,8 +3,6 @@
 Each parser returns a value or raises `InvalidScalar`. The caller adds the field path and source position.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

@@ -15,8 +15,6 @@ The quoted form is one word in any context, also inside double quotes and in `sh
 were always safe does not change, so its cached results and the records of its artifacts still match.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -8,8 +8,6 @@ three modes: shell code, a here-document, and the inside of single quotes or a c
 shell, as in `sh -c '...'`, an *inner* reader scans that text too.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

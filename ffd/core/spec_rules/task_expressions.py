@@ -5,8 +5,6 @@ Cache keys, retries and the compiler's warnings about caching all use these func
 A *source* is the text of an expression, such as `params.lr * 2`. `Task.bindings` has the sources in a task's script.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 

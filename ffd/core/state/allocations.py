@@ -9,8 +9,6 @@ which of those end times are outdated. The scheduler recomputes them when it nex
 A *guest* is an attempt on nodes that are reserved for a waiting gang, which is its *host*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

@@ -10,8 +10,6 @@ a gang of a given size and GPU models counts against quotas. A *lane* is a group
 `keeps_rows` is False if the caller stores nothing, so that frequent changes need not be marked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 `row.after` is the last of those runs, and `row.also_after` has the others. `handlers.waits.awaited_runs` has the rules.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

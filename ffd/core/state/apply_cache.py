@@ -3,8 +3,6 @@
 Putting a row into one of the `_dirty_*` dictionaries marks it to be written in the next commit.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.model import REMOVED, Origin, Result
 from ffd.core.state.persistence import PersistentState

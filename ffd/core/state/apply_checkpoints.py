@@ -7,8 +7,6 @@ back to an earlier step, and *released* once ffd need not keep its files.
 Putting a row into one of the `_dirty_*` dictionaries marks it to be written in the next commit.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

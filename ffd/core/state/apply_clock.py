@@ -1,7 +1,5 @@
 """Apply a jump (step) of the wall clock, for `state.apply`: move the timestamps so that durations stay right."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -3,8 +3,6 @@
 A doubt ends when the result that it concerns is discarded (see `workflow.doubts`).
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.state.persistence import PersistentState
 from ffd.core.workflow.doubts import unaccepted, with_doubt, without_item

@@ -3,8 +3,6 @@
 These events can also follow the end of a workflow (see `handlers.expiry`).
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.model import Workflow
 from ffd.core.state.persistence import PersistentState

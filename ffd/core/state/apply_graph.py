@@ -4,8 +4,6 @@ A sub-workflow that fans out has one *copy* of its tasks for each value in its l
 copies are added while the workflow runs (see `workflow.copies.computed_copies`).
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.model import Task
 from ffd.core.row_parts.skip import Skip

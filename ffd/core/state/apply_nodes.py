@@ -3,8 +3,6 @@
 After a quarantine, a node is on *probation* until it is *proven* to work. `cluster.node_health` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

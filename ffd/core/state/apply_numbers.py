@@ -4,8 +4,6 @@ Restoring a backup loses the workflows and attempts that began after the backup.
 so ffd skips their numbers. Workflows with IDs below `restored_below` number their new attempts above `attempt_floor`.
 """
 
-from __future__ import annotations
-
 from msgspec.msgpack import encode
 
 from ffd.core import events as ev

@@ -4,8 +4,6 @@
 an outage. A *round* is a workflow's first run or one of its manual retries.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core import events as ev

@@ -4,8 +4,6 @@ These include the evidence about a hang, and the warnings that an item needs att
 gang's nodes for its retry. `item.live`, here called `running`, is the item's active attempt.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

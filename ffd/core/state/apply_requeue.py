@@ -1,7 +1,5 @@
 """Apply a retry of failed items in a running workflow, for `state.apply`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 `handlers.restart` makes the decisions. With a new workflow file, `workflow_updated` also replaces the definition.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

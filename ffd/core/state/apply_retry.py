@@ -7,8 +7,6 @@ A reset task records the new round as `since_round`, so that its stored items fr
 loaded. `since_round` is 0 if the event comes from a release that did not track rounds.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, advance
 from ffd.core.model import Task, Workflow

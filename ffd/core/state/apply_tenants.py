@@ -1,7 +1,5 @@
 """Apply the events about tenants and quotas. `state.apply` dispatches to these methods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

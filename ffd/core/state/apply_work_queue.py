@@ -4,8 +4,6 @@ The task's items are the queue's *workers*. A *position* is a value's index in t
 becomes its *owner*. `workflow.work_queue.owners` describes the state, and `handlers.work_queue` makes the decisions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ The scheduler tries only the first gang of a lane. For example, n4 is the only f
 A gang moves when it first fails to start while it avoids nodes. It keeps its queue entry, and so its position.
 """
 
-from __future__ import annotations
-
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Avoided, Entry, Lane, item_key
 from ffd.core.state.indexes import IndexedState
 

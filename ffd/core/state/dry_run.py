@@ -10,8 +10,6 @@ changes, and `DryRun` keeps an undo log for the rest. `views.explain.what_if` pe
 state machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from copy import copy

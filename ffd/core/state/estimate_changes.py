@@ -7,8 +7,6 @@ A pending item's duration determines its lane, and its *critical path* helps det
 path is the estimated duration of the longest chain of dependent tasks that starts at the item's task.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import AttemptId
 from ffd.core.queue.groups import ENTRY_TASK, Entry, Shape
 from ffd.core.spec import Request

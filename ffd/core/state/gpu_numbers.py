@@ -1,7 +1,5 @@
 """Number GPUs as nvidia-smi does. The scheduler's indices differ, for example under CUDA_VISIBLE_DEVICES=2,3."""
 
-from __future__ import annotations
-
 from ffd.core.model import Item, Node
 from ffd.core.state.apply import State
 

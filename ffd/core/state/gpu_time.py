@@ -3,8 +3,6 @@
 The stored totals (`state.usage`) cover only the attempts that have ended, so these functions add the active ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

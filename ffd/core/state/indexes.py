@@ -17,8 +17,6 @@ An item that becomes ready goes through these methods, and may have to wait at e
 `items_by_task` lists task names with item indices, as in `[("train", [0, 1]), ("test", [0])]`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

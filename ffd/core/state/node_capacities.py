@@ -1,7 +1,5 @@
 """Keep the scheduler's capacity in step with the nodes and their health, when events are applied or rows loaded."""
 
-from __future__ import annotations
-
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.model import Node
 from ffd.core.role_request import on_nodes

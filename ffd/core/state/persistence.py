@@ -8,8 +8,6 @@ An item's `live` is its active attempt, if any, and its `number` is its latest a
 daemon-wide state, such as nodes and tenants. A *slot* is one of the places that `max_parallel` allows.
 """
 
-from __future__ import annotations
-
 from typing import Self
 
 import msgspec

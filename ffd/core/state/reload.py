@@ -4,8 +4,6 @@ The daemon loads large workflows in a thread. The work is split into small batch
 GIL in between. Do not compile this module with mypyc, because compiled loops do not release the GIL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Nothing here is stored. `Allocations` rebuilds it after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from ffd.core.model import AttemptId

@@ -1,7 +1,5 @@
 """Find the best trial of a sweep with a label such as `ffd-minimize: train.loss` (TASK.OUTPUT)."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ffd.core.repetitions import is_finite_number

@@ -9,8 +9,6 @@
 Such an item is only a view. Attempts and logs belong to the copy's tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any

@@ -4,8 +4,6 @@ A trial is an item of a fan-out, or a *copy*: the tasks that a sub-workflow gets
 *results* are the outputs that the sub-workflow declares for its parent.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

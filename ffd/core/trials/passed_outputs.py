@@ -3,8 +3,6 @@
 They are copied into each waiting run, so they reach every runtime and outlive the run that produced them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

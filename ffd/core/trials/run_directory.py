@@ -9,8 +9,6 @@
     worked in several directories         none
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 

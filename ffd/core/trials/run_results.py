@@ -9,8 +9,6 @@ change a cache key. Their expressions are stored as written, before sub-workflow
 into the copies of a sub-workflow itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

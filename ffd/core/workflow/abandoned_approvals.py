@@ -11,8 +11,6 @@ hears of the failure. It keeps waiting in three cases:
 * The failure is from before a manual retry, which has asked for the approval.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import TERMINAL, Cause

@@ -19,8 +19,6 @@ A *step* is a training step that the task's program reports. An *episode* is the
 `Item.attention` stores the current episodes, so neither a retry nor a new leader announces a problem twice.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -21,8 +21,6 @@ In `AvoidedNodes`, `entries` is the list with its expiry times, `failed` has the
 `has_swapped` says that there has been a suspect since the last progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

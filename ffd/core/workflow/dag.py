@@ -8,8 +8,6 @@ A sub-workflow's tasks are part of the graph, with one *copy* of them per fan-ou
 other tasks, its *producers*. The copies for such a list are made at run time from a *template*, which never runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final

@@ -21,8 +21,6 @@ A doubt ends with the result that it concerns: when a manual retry runs its task
 A doubt about the submission ends only if its task runs again from a new workflow file or snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -16,8 +16,6 @@ Each estimate is stored as a row with its sample count and average. When the tab
 evicted. Estimates affect only the order in which tasks start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, Literal
 

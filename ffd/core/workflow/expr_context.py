@@ -7,8 +7,6 @@ A sub-workflow's *results* are values that it declares, as expressions, for its 
 out has one *copy* of its tasks per value, and each copy has its own results.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

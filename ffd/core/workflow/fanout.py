@@ -4,8 +4,6 @@ Items are ordered like nested loops, with `foreach` outermost and the matrix key
 are computed from the item's index, so nothing is stored per item.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

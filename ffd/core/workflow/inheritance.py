@@ -3,8 +3,6 @@
 The result is "basic" for a small fixed set, "listed" for a longer fixed list, or "all" (see `effects.Inheritance`).
 """
 
-from __future__ import annotations
-
 from ffd.core.effects import Inheritance
 from ffd.core.packed_env import inherits_env, sets_inherit_env
 from ffd.core.spec import Spec, Task

@@ -5,8 +5,6 @@ hands the GIL to a waiting thread, so a loop that mypyc compiled must take its i
 compiled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

@@ -13,8 +13,6 @@ holds the state in which it will end.
     position        a task's index in `dag.file_order`, which decides who gets the next slot
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from heapq import heappop, heappush

@@ -11,8 +11,6 @@ keys. They count only when the whole attempt has succeeded, because any replica 
     the outputs     loss=0.5, from the lowest rank like its curve, and accuracy=0.9
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, Final
 

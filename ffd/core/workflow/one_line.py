@@ -1,7 +1,5 @@
 """Recognize a one-line job, the workflow that `ffd run -- COMMAND` builds. `--print` gives a file of the same form."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Final

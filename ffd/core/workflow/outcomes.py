@@ -17,8 +17,6 @@ dependency runs after the failure, but the workflow still fails. Such tasks and 
 `fail_fast` aborts the workflow (see `Dag.after_failure`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.model import Task as Row

@@ -13,8 +13,6 @@ NaN, and `lss` is not declared. A downstream task that reads `loss` fails, with 
 invalid value of a declared output, such as `steps=many`, fails the task at its end (see `handlers.lost_results`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The daemon does this work in a thread and passes the result in `commands.Submit`
 data, the state machine builds the same objects itself.
 """
 
-from __future__ import annotations
-
 from ffd.core.spec import Spec
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, new_tasks

@@ -19,8 +19,6 @@ A durably done value of a work queue is progress too.
 An attempt's checkpoints are stored at once (`Attempt.saves`), and are added to `Item.last_progress` when it ends.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

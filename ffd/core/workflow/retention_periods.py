@@ -12,8 +12,6 @@ new period. Suppose that the submitter's file has `ttl: {success: never, failure
 A period of 0 stands for the daemon's retention period, which the command carries.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import Restart, Retry, SetTag, SetTtl
 from ffd.core.model import TERMINAL, Periods
 from ffd.core.spec import Spec

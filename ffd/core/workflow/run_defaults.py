@@ -4,8 +4,6 @@
 an unchanged file would look edited to `ffd restart --with` and to an idempotency key.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.spec import Retry, Spec, Task

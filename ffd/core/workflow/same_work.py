@@ -21,8 +21,6 @@ Terms in this module:
 * `Item.has_inputs` means that the program has read its params through the SDK (point 4). It is unrelated to `Inputs`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, get_type_hints

@@ -6,8 +6,6 @@
 A task records the skip when it next starts an attempt or is reset, so a restore rewrites no finished workflow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from ffd.core.row_parts.skip import Skip

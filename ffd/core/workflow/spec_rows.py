@@ -10,8 +10,6 @@ MessagePack never uses the byte 0xC1, so it tells the two forms apart. A referen
 intact, so the blob collector still finds digests in them. A spec's digest is always that of its plain form.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any, Final
 

@@ -12,8 +12,6 @@ Suppose that `trial` declares the output `loss` and has ended like this:
 these lists cover the same items, so a position found in one of them, e.g. with `argmin`, is valid in the others.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

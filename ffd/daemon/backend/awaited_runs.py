@@ -9,8 +9,6 @@ workflow's awaited runs, and `row.after` is the last, whose files it can use. `r
 over.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """List the cached results of a project, without blocking the event loop."""
 
-from __future__ import annotations
-
 import anyio.lowlevel
 
 from ffd.core.cache.entries import CacheEntry, entry_of

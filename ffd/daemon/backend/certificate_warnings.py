@@ -1,7 +1,5 @@
 """Warn the operator before the daemon's TLS certificate or its CA expires."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from pathlib import Path

@@ -4,8 +4,6 @@ The daemon cannot measure a claim. It knows only the sizes of the checkpoints th
 tasks have reported. ffd deletes no files on claims for a run that was restored from a backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING

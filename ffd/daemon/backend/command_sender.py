@@ -8,8 +8,6 @@ An *attachment* is a function that builds records, such as an audit entry, to st
 workflow's *head* is its own row, without its tasks and items.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext

@@ -3,8 +3,6 @@
 The daemon makes this check because the core does not know what the runtime keeps.
 """
 
-from __future__ import annotations
-
 from ffd.api.submit.capability_warnings import required_claim
 from ffd.core.commands import Retry
 from ffd.core.state.apply import State

@@ -1,7 +1,5 @@
 """The modules of the backend that are slow to load. Each is imported on first use (see `slow_imports`)."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING

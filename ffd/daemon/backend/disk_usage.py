@@ -4,8 +4,6 @@ A run can have millions of files on a network file system that hangs. Measuring 
 time limit, after which the result is a lower bound.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import os

@@ -1,7 +1,5 @@
 """Warn the operator in time that the disk is filling up, because runs do not expire by default."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ffd.daemon.dependencies import Dependencies

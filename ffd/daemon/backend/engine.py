@@ -8,8 +8,6 @@ workflow, which it loads if it has finished. `term.reads.cluster` calls one with
 in an API response. `deferred.NAME` is a module that is slow to load, and is imported on first use.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence

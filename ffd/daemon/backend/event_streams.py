@@ -4,8 +4,6 @@ A client resumes with a *token*, which is a position in the log as text. If a re
 that concern it, its stream begins with an empty batch that has `gap` set.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """Add the date on which a workflow expires to its status."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import Listing

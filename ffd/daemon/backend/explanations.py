@@ -7,8 +7,6 @@ For `ffd why`, the engine calls `explain_in_steps`, `with_cache_misses` and `com
 describe`, it calls `with_activities` and `with_history`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from itertools import islice

@@ -5,8 +5,6 @@ The core checks what the run's own tasks need. This module checks what cached re
 `command_sender` calls `check`, commits the removal, and then calls `delete`. `measure` says what would be deleted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

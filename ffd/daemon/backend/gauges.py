@@ -1,7 +1,5 @@
 """The Prometheus gauges that describe the leader's state. A standby reports 0."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import get_args

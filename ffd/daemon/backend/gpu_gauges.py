@@ -1,7 +1,5 @@
 """The Prometheus metrics of allocated, unallocated and pending GPUs, and of node problems. A standby reports 0."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@
 Amounts in `millis` are thousandths of a GPU.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ffd.core.model import AttemptId

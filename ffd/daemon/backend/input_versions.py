@@ -9,8 +9,6 @@ A task with `checkpoint` reports the version of each bucket input after the down
 Each item has the record `input-versions/RUN-ID/TASK/ITEM`, which is deleted with its run.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -5,8 +5,6 @@ daemon answers that it is *released*, which means that nothing needs it any more
 asks in which order to evict checkpoints. `staging` calls `answer_scan` for both requests.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.model import AttemptId, KeptCheckpoint

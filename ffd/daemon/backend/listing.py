@@ -4,8 +4,6 @@ A *listing* is the store's short summary of a workflow, and a *page* is its stat
 searches all workflows, and `list_unfinished` only those in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ These measurements exist only in the leader's memory. `ffd.views` adds the store
 The reasons why attempts cannot start are also only in memory, and are added here.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import AttemptId

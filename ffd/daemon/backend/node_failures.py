@@ -3,8 +3,6 @@
 Node events belong to no workflow, so they remain when retention deletes the runs that they affected.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
 

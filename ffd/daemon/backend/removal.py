@@ -4,8 +4,6 @@
 wakes the job. A *user* of a run's directory is another run that refers to files in it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

@@ -7,8 +7,6 @@ The repeat's paths are also compared with those of the newest runs of the same n
 `-p lr=0.01`, the second repeat would otherwise resume from the checkpoints of the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 import anyio.to_thread

@@ -4,8 +4,6 @@
 `with_old_checkpoints` adds such locations to the preview of `ffd retry`.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

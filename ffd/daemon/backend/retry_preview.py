@@ -1,7 +1,5 @@
 """Preview a manual retry, with the warnings that only the daemon can find."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -11,8 +11,6 @@ Another digest normally means a conflict, and `conflict_error` lists the differe
 * A Python workflow that differs only in `Spec.is_python` (the "Python mark"), which clients set since 0.7.0.
 """
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

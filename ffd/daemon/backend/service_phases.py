@@ -14,8 +14,6 @@ before and after the failed run of the program, so that the error of another run
 `current` is the tuple (workflow, task, item, attempt). The first field of a `StagingState` is the yes or no above.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Annotated
 

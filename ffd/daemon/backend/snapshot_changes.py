@@ -1,7 +1,5 @@
 """Name the files in which two code snapshots differ, to explain a cache miss or to compare two runs."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from collections import OrderedDict

@@ -3,8 +3,6 @@
 This is unrelated to code snapshots.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.limits import Limits as CoreLimits

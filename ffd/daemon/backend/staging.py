@@ -32,8 +32,6 @@ The call is a long poll, which a replica repeats until it may proceed. Whatever 
 therefore sent again.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -4,8 +4,6 @@ The daemon itself verifies artifacts at each cache hit instead (see `artifact_ch
 timestamps. The I/O is blocking, so call it from a thread.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection, Iterable

@@ -3,8 +3,6 @@
 A sweep is one pass of the retention job, which deletes the expired workflows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 A tag, such as `prod` in `lm@prod`, belongs to one run of a name at a time, its *holder*. The record has that run's ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ durations `spread_ms` randomizes so that tasks do not call in step. `State.curre
 item, attempt).
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """The engine's methods that read tenants, quotas and shares."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from ffd.core.commands import SetQuota

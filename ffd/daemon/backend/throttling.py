@@ -1,7 +1,5 @@
 """Record the requests that the API's limits rejected or delayed, for `ffd why`, `ffd daemon status` and a metric."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from msgspec.structs import replace

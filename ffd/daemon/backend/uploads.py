@@ -10,8 +10,6 @@ Phase         Parts                         The daemon
 "refused"     `reason`, `path`, `left_s`    shows in `ffd why` that the replica waits, and how to rescue its files
 """
 
-from __future__ import annotations
-
 import math
 import re
 import shlex

@@ -10,8 +10,6 @@ Cold logs are stored under a random ID of the database. `check_references` is th
 and `verify` uses `Check` directly.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The blobs in a backup, as a blob store that can only be read."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import AsyncIterable, AsyncIterator, Mapping
 

@@ -19,8 +19,6 @@ A backup without blobs does not read the blob store, but repeats the previous ba
 restorable and reusable, even after every backup that read them has been deleted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Take a snapshot of the daemon's database as a SQLite file, and read what a backup needs to know from such a file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -7,8 +7,6 @@ The manifest locates the index, which lists every file and its pieces. A later b
 ones have stored, so it writes only what is new. No object ever changes.
 """
 
-from __future__ import annotations
-
 import gzip
 import re
 import secrets

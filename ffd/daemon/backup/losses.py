@@ -9,8 +9,6 @@ in an earlier storage format, it calls `finish_older_restore` instead.
 the database's record of its ID, of the commit numbers that restores have skipped, and of the loss to be handled.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A backup cuts files into *pieces*, and joins new pieces into larger objects call
 accesses the objects, `PackWriter` adds pieces, and `PieceReader` reads them back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

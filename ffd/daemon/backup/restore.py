@@ -13,8 +13,6 @@ if the database is unreadable. Only an empty one is replaced without `--replace`
 database has used `runs` last. Directories with the same IDs then may belong to other workflows.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import AsyncIterator

@@ -13,8 +13,6 @@ A directory can differ because of a retry that the restore undoes. If another da
 do not count, and its other workflows are moved aside too. Other files in `runs` are restored only if they are missing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The `[backup]` settings table."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -6,8 +6,7 @@ copied together: one child of `runs`, or the logs of one workflow in the blob st
 Files are read with blocking calls, which is several times faster than a thread per call. Only uploads wait for them.
 """
 
-from __future__ import annotations
-
+import builtins
 import errno
 import os
 import re
@@ -67,7 +66,7 @@ class DirectorySource:
     def place(self, path: bytes) -> bytes:
         return self._root + path[len(self._prefix) :]
 
-    def names(self) -> list[bytes]:
+    def names(self) -> builtins.list[bytes]:
         """Return the paths of the root's children that belong in a backup."""
         try:
             return [self._prefix + name for name in os.listdir(self._root) if not MACHINE_FILES.fullmatch(name)]

@@ -4,8 +4,6 @@ A backup's *manifest* leads to its index, which has an `Entry` for each file. A 
 which are stored together in *packs*.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import Counter
 from collections.abc import Iterable

@@ -11,8 +11,6 @@ A user's directory gives a warning if another run has worked in it since the awa
 ffd does not track writes, so every run counts, except the other readers of the same awaited run.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

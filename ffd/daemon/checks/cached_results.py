@@ -9,8 +9,6 @@ An output is *used up* if a later task of its own run deleted or updated it (`in
 the tasks that need it are expected to be cache hits too. If one of them runs after all, `before_launch` fails it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -9,8 +9,6 @@ run claims it, and the result is remembered. After a restart of the daemon, the 
 the unfinished runs.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ that path. So the files of each successful item are linked into it. A name that 
     fit.1.checkpoint/models/b.pt   ◄─   $FFD_RUN_DIR/out/models/b.pt
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

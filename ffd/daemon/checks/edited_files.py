@@ -8,8 +8,6 @@ Reading files can be slow, so the check holds back only the reports of the attem
 stage runs the other checks of exits (`RunChecks.after_exit`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple

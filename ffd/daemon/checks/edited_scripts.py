@@ -8,8 +8,6 @@ An edit that is found here makes an unfinished work queue start over. That disca
 the edit too. For any other edit, the queue continues, and its next launch raises a doubt (`submitted_files`).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator

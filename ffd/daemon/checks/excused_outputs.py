@@ -3,8 +3,6 @@
 `cached_results` explains when a missing output is excused, and fails a task that would run without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 The digests are computed at submission and again for a retry, and `edited_files` checks them when an attempt ends.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator

@@ -10,8 +10,6 @@ import util.py, which is edited before a retry of `fit`:
 So the result of `prep` comes from v1, and that of `fit` from v2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -11,8 +11,6 @@ If the packages came from the environment that the run inherited, such as /venv,
 no entries. A run that inherits another environment then does not reuse the result if that has other versions.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -10,8 +10,6 @@ place. `prep` need not run again to restore it, as long as the tasks that need `
 A change counts as a task's work if it happened while the task ran, and the task was seen to write the file or names it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

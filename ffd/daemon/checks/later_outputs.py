@@ -10,8 +10,6 @@ was already there when the result was cached never does, because a person may ha
 `watched_for`, and calls `add` with the new files. `of_task` returns the files that a cache hit ignores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

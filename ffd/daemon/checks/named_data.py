@@ -12,8 +12,6 @@ A *worker* is an item that takes values from a work queue, and it is *durable* i
 *later output* is a file that a later task adds to a cached task's input directory, and is no edit (`later_outputs`).
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Callable, Iterator, Sequence

@@ -5,8 +5,6 @@ each file to those that it *leads to*, such as the modules that a script imports
 such words from a launch.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shlex

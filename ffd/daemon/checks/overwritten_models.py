@@ -11,8 +11,6 @@ and the program must name the file or its directory.
 The check runs after 2, 4 and 8 items, and looks at a limited number of files, so its cost does not grow with a sweep.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import deque

@@ -6,8 +6,6 @@ cd src; mkdir -p out; python prep.py && bash train.sh      yes, if train.sh also
 ./tune; python train.py                                    no
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ The paths come from a task that ran as the daemon's user, so the daemon reads no
 it opens only regular files of limited size, and reveals only whether they have changed.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Awaitable, Callable, Mapping

@@ -9,8 +9,6 @@ The check gets the result of the second pass, and the stalled path. All other ch
 thread returns from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -5,8 +5,6 @@ examine, and `changed_since` compares their times. While a run lasts, a path tha
 only changes after the end of the run count. The caller, `edited_scripts`, ignores a path whose checksum is unchanged.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

@@ -4,8 +4,6 @@
 the artifact checker calls `before_hit`. `edited_files` holds back an exit for `after_exit` if `concerns` asks for that.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -11,8 +11,6 @@ cannot tell who changed the file. *Foreign* code is code that Python does not ru
 task run its stored text. The findings go to `launch.submitted`, whose class describes them. Everything here blocks.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Sequence

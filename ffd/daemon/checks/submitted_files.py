@@ -20,8 +20,6 @@ also has the data that the workers of a work queue named, so that a launch can t
 A path *did not answer* (`unread`, `stalled`) if reading it timed out. A `report_only` launch starts nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -15,8 +15,6 @@ The *hook* is code that each Python process of the task loads. A `Submission` is
 *packs*. A `TaskView` decides for one task whether a changed file is an edit to hide, or an output of another task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -7,8 +7,6 @@ when a run is submitted or retried. The set from which a task's result was made 
 `TaskView`. Files that a task may have written, and the workflow's own files, do not count. A *key* is a file's path.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

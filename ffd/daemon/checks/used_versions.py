@@ -10,8 +10,6 @@ A Makefile counts without the files in its recipes, because `make` decides itsel
 also be an output, such as a log. The wrapper therefore *watches* it, and ignores it if it changes while the task runs.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -9,8 +9,6 @@ each with whether the write built on the old content. An output is *used up* if 
 updated it, and *taken over* if that task replaced it. Neither need cause a cache miss.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterable, Mapping, Sequence

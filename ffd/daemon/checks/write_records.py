@@ -7,8 +7,6 @@ paths to `SeenFile`s. `written_files` has the rules, and chooses the keys of two
 * A directory's record says which of its files are outputs of a task, and which are input data.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -25,8 +25,6 @@ An output is *used up* if a later task of its run deleted or updated it. A *verd
 None for a file that could not be checked. `SeenFile` describes the flags in a record.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress

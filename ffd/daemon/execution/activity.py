@@ -19,8 +19,6 @@ A step is a training step that the program reports. A task is *cut off* if its m
 present time from a lookup makes the timeout start again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field

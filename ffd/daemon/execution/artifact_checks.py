@@ -4,8 +4,6 @@ The core cannot access files, so it sends a `CheckArtifacts` effect and waits fo
 that is lost in a restart is requested again, because its items are still waiting for their cache lookup.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -8,8 +8,6 @@ failover loses is therefore made again. A report of None clears a warning. *Poin
 and `current` is the tuple (workflow, task, item, attempt).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import anyio.lowlevel

@@ -4,8 +4,6 @@ The runtime is notified when the demand changes, at most once per second. This l
 it. `core.scheduler.demand` computes the demand.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from ffd.core.effects import Waiting

@@ -7,8 +7,6 @@ when the attempt ends or its workflow leaves memory, so the size is bounded by t
 must check that an attempt is current before they record anything for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Effects go to the launcher, the timers and the artifact checker. Their results, 
 runtime, return to the core through the inbox. `Demand` tells a runtime that can add nodes which gangs are pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

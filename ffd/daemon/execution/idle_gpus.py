@@ -15,8 +15,6 @@ setting `idle_gpus.stop_after_ms`, and the other methods also serve `ffd gpus --
 tuple (workflow, task, item, attempt).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 

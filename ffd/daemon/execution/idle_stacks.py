@@ -7,8 +7,6 @@ That conclusion is the *verdict*, which `core.hangs` derives from the stacks. An
 most `HOLD_MS`, whatever happens to the capture. After a restart, recovery repeats the stop at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress

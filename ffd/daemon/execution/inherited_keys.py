@@ -8,8 +8,6 @@ checksum of each key, and searches a text by hashing its parts. A short key can 
 checksums stay out of the database and of backups, in the file `<state>/key-checksums`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

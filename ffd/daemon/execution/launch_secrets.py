@@ -10,8 +10,6 @@ If a value cannot be decrypted, the attempt waits instead of failing. The cause 
 after a failover or a restore, and the launcher's retries succeed as soon as the operator provides it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.effects import Launch

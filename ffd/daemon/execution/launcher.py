@@ -8,8 +8,6 @@ Besides `Launch` and `Stop`, there is a third request. `Settled` means that the 
 runtime can forget the attempt (delete its records). Each `failpoints.reach` call lets tests inject a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

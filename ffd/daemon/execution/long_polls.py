@@ -6,8 +6,6 @@ All requests that wait for the same thing share one condition, which is checked 
 item. A gang of 512 that gets ready one replica at a time therefore costs 512 checks, and wakes each request once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@
 all samples is stored with the event that ends the attempt, so samples cause no commit.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple

@@ -6,8 +6,6 @@ the memory of rank 0 and the loss of rank 3.
 The services of a gang come after all other replicas, because `SERVICE_OFFSET` is added to their ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 SERVICE_OFFSET = 1 << 30

@@ -11,8 +11,6 @@ Other metrics than the training's loss and gradient norm can be undefined betwee
 also be twice as long as any from which they have recovered.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

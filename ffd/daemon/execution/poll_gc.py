@@ -5,8 +5,6 @@ expired one allocates about 100 objects and frees as many old ones, so it does n
 collection would then scan up to 400,000 objects instead of 10,000.
 """
 
-from __future__ import annotations
-
 import gc
 
 POLLS_PER_COLLECTION = 100

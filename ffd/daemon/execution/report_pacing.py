@@ -15,8 +15,6 @@ seconds. A team can always have an equal share of that rate, which can at most d
 third of the task's `timeout.idle`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from ffd.core.model import AttemptId

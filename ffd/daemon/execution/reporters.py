@@ -6,8 +6,6 @@ If most tasks stop sending them, the daemon is probably cut off. If only one doe
 `activity` asks `hears_only_others` before it lets a silent task time out, and the daemon's status shows `problem`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ The median itself would not do. Points from a log get the time at which it was p
 have the medians 2s and 3s.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator

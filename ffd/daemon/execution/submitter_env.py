@@ -8,8 +8,6 @@ the run ends. A *lasting* daemon runs until it is stopped. If a temporary daemon
 are *left behind*.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Container, Mapping
 

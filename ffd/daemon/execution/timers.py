@@ -10,8 +10,6 @@ The core's effects call `set` and `clear`. Two background tasks send the reports
 Cancelled timers are removed from the heap lazily. The heap is rebuilt when they clearly outnumber the active timers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ A short value can be guessed from its checksum. The checksums therefore stay out
 file that only the daemon's user can read: `<state>/variable-checksums/<workflow>`.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping
 from contextlib import suppress

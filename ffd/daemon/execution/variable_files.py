@@ -4,8 +4,6 @@ The daemon writes the file before the run is committed. Every later daemon uses 
 deletes it when the run ends.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

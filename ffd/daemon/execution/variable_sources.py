@@ -13,8 +13,6 @@ A *temporary* daemon is one that a command has started for itself, and a *lastin
 variables, as from a browser, gets the daemon's. It is refused if the run's tasks had other values from its terminal.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Name the variables in which a run's tasks differ from the submitter's terminal. No warning contains a value."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from ffd.core.model import Workflow

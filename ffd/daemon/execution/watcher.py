@@ -4,8 +4,6 @@ Reports describe the current status and may arrive more than once. `core.handler
 and duplicate reports. While the queue is full, the watcher stops reading, which applies backpressure to the runtime.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ If the sink returns, its status reports them as *gaps*, which are workflows whos
 The sink's filters are unknown meanwhile, so the record `export-missed/SINK` has a count for each state and project.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

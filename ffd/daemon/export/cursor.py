@@ -1,7 +1,5 @@
 """The stored progress of one event sink, and the keys by which its server can recognize a repeated message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

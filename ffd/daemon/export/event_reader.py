@@ -3,8 +3,6 @@
 A *position* is a commit's number and an event's index in that commit. The index `LAST` stands for the commit's end.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ Each message has a *key* with its position in the log, the random ID of its curs
 a replay changes. The cursor's `origin` is the position at which its generation began.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Encode events as messages for sinks, and keep messages and batches within size limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """The Prometheus metrics of event export. Only the leader has them, and each sink's series start at 0."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric

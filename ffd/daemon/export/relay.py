@@ -5,8 +5,6 @@ The term calls `load`, then `run`, `committed` after each commit, and `flush` wh
 is deleted anyway counts as a *gap* of that sink.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Literal

@@ -14,8 +14,6 @@ workflows therefore share these requests: they are read in bulk and uploaded in 
 workflows.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
 

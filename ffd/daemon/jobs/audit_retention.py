@@ -1,7 +1,5 @@
 """Delete audit entries that are older than `retention.audit_ms`. Only the leader does this."""
 
-from __future__ import annotations
-
 from ffd.api.auth import audit
 from ffd.daemon.backend.engine import DaemonEngine
 from ffd.daemon.dependencies import Dependencies

@@ -7,8 +7,6 @@ record after the files. A record alone deletes nothing: its run must also have l
 Runs from before a restore keep their directories. The database may be a copy, whose original still uses them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

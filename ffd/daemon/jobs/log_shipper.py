@@ -20,8 +20,6 @@ Three kinds of records make the cleanup of cold logs survive crashes and outages
 `log_sizes` adds a record for each finished log. Metric series are shipped and deleted with the logs (`series.cold`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

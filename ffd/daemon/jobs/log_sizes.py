@@ -6,8 +6,6 @@ as the workflow is stored or archived. Before storage format 7, an empty log had
     logs/size/ID/TASK.ITEM.ATTEMPT/RANK    [size, whether its TTL has passed]
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -4,8 +4,6 @@
 blob store. `bootstrap` calls `open_logs` and `open_series`, and `app` calls `make_shipper`.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any

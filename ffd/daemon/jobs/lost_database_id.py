@@ -3,8 +3,6 @@
 Cold logs are stored under a random ID of their database. `log_shipper` calls this before it chooses a new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from ffd.core.model import Listing

@@ -14,8 +14,6 @@ deleted the workflow. Nothing is deleted that could belong to another database.
 that `log_shipper` has moved off the daemon's disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ A *sweep* is one pass of `retention`. Deleting workflows is how a full disk is f
 write that does not fit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 

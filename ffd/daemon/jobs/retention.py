@@ -11,8 +11,6 @@ batch in progress, so that the next sweep can finish it after a crash.
 `ffd rm` lets a workflow expire and requests a sweep, so there is no other way to delete one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

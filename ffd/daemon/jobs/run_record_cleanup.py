@@ -1,7 +1,5 @@
 """Delete a run's records once it has been deleted or archived: its API keys, and the versions of its inputs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ffd.daemon.backend.input_versions import INPUT_VERSIONS

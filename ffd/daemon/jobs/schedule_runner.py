@@ -4,8 +4,6 @@ A schedule is due at the times of its cron expression, or when the workflow in i
 stored as a record until it is handled. `api.operations.schedules` submits the runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -9,8 +9,6 @@ The collector runs inside an event *sink*, a consumer of public events whose *cu
 The outboxes and the record of the delivered notices, together the `Receipts`, are saved with that cursor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

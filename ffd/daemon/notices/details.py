@@ -9,8 +9,6 @@ cause: main on node-17: exit code 1: CUDA out of memory
 ffd describe llm.3 --project research/llm
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Hand notices to the site's SMTP server. `smtplib` blocks, so each conversation runs in a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import smtplib
 import socket

@@ -13,8 +13,6 @@ A log stays on the cluster and can be deleted, but a message cannot be recalled.
 `core.key_variables` says which names mark a key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ One `News` says what happened to a run or schedule, which its `subject` names. W
 unnamed runs. A message names up to ten runs, problems first, and describes the first three.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple

@@ -12,8 +12,6 @@ within minutes of its submission, delays the news of a long run's crash. A `Pace
 `Digest` is the content of one message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -10,8 +10,6 @@ calls `send_next`, which writes one message that is due and passes it to the `Tr
     `Unavailable`          stays, and the feed connects again
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import blake2b

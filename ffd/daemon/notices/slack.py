@@ -1,7 +1,5 @@
 """Send notices as Slack direct messages. The bot's token needs `users:read`, `users:read.email` and `chat:write`."""
 
-from __future__ import annotations
-
 import html
 from itertools import groupby
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """The interface to a server that delivers notices."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ffd.daemon.notices.message import Notice

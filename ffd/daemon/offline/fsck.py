@@ -4,8 +4,6 @@ It verifies the store and checks that replaying the event log reproduces the sto
 read-only and repairs nothing. It needs a snapshot, or a store that nothing modifies while it runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import msgspec

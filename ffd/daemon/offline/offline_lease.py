@@ -1,7 +1,5 @@
 """Hold a store's lease so that no daemon can modify the store while a tool such as `ffd store copy` runs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 

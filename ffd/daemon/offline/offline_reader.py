@@ -4,8 +4,6 @@ The reader takes no lease and does not contact the runtime, so running tasks are
 number of readers can run at once, even while a daemon is starting.
 """
 
-from __future__ import annotations
-
 from ffd.daemon.backend.engine import DaemonEngine
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.loaded_term import LoadedTerm

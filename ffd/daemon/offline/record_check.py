@@ -1,7 +1,5 @@
 """The part of `ffd fsck` that decodes the records of access, notices and usage, which have no events."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.api.auth.blocks import BLOCKED, Block

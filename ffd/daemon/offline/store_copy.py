@@ -4,8 +4,6 @@ The source data is not modified. The target is written in one transaction, so an
 The target is then read back to verify its hash chain and to compare each table with the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from hashlib import blake2b

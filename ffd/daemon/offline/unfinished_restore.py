@@ -1,7 +1,5 @@
 """Keep daemons and backups away from a state that is only partly restored."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

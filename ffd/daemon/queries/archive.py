@@ -14,8 +14,6 @@ before the upload, so this also deletes a pack that a crash left out of the inde
 `History` joins the store and the archive for readers. If a crash leaves a workflow in both, the store's copy counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ An archived workflow is one gzip file that holds a MessagePack map (`ArchivedWor
 in the store, so the rules of `core.storage_format` apply to them. The tests keep an example of each version.
 """
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from bisect import bisect_left

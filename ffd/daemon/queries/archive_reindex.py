@@ -5,8 +5,6 @@ With `--accept-loss`, a new database takes its predecessor's files, or those of 
 A *pack* is a file with several workflows (see `archive`).
 """
 
-from __future__ import annotations
-
 import re
 
 import anyio.to_thread

@@ -4,8 +4,6 @@
 items with a position in the event log, so that a later request reads only the new events.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 

@@ -16,8 +16,6 @@ Samples are not decisions, so they have no events, and an older release ignores 
 whatever the size of the cluster, and the newest `MAX_DAYS_COUNT` days are kept.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import zip_longest

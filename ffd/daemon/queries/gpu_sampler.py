@@ -11,8 +11,6 @@ recorded. A daemon with a store of its own postpones the save while no task hold
 nothing while it is idle.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

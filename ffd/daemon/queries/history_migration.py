@@ -4,8 +4,6 @@ The store fills its history tables itself (see `plugins.store.history.migration`
 only in the blob store, so the daemon reads each of these workflows once and adds its labels to the index.
 """
 
-from __future__ import annotations
-
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.queries.archive import Archive
 from ffd.errors import PluginError, Refusal, Unavailable

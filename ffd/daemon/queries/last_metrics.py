@@ -4,8 +4,6 @@ Each `AttemptEnded` event has the last values that the attempt reported. *Unrank
 not affect its order. They are those of unsuccessful attempts, and values that are not finite.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, NamedTuple
 

@@ -11,8 +11,6 @@ with a recorded size. This module covers the logs of which this daemon finds not
 A restore loses the latest sizes. An empty log is then known by its empty segment in the cold store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

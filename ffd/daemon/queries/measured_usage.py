@@ -9,8 +9,6 @@ The record `measured/DAY/ACCOUNT` holds `Totals` by hour of the day. `DAY` is th
 core has merged the days of a 30-day block, so does this module, into hour 0 of the block's first day.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

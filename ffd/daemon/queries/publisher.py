@@ -13,8 +13,6 @@ events behind, it catches up from the stored event log. If it falls ten times th
 events.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable

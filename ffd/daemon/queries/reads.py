@@ -8,8 +8,6 @@ A *view* is a function of a `State`. `Reads.read` calls a view with a state that
 `Reads.cluster` calls it with the state in memory. The other methods add caches for frequent queries.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence

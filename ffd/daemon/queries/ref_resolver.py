@@ -14,8 +14,6 @@ latest run numbers of the recently used names are in memory, and the others in r
 from the recent names of the requested projects, and `api.access` decides which projects a caller may see.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import NamedTuple

@@ -7,8 +7,6 @@ A *gap* tells a subscriber that it has missed events. Retention calls `records_o
 `gap_token`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.events import WorkflowEnded

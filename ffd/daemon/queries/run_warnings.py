@@ -1,7 +1,5 @@
 """Add the warnings that only lists of runs show, because they last only while an item runs."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.pages import WorkflowPage

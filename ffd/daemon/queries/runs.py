@@ -8,8 +8,6 @@ GPUs among those that report progress. Afterwards, it is the best trial, the att
 attempt with metrics.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A cache that limits the total size of its values."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 

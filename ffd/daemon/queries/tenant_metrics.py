@@ -7,8 +7,6 @@ read (invariant S23). Counters follow the committed events of one leader term. G
 *unfunded* while it has spent a GPU budget. That wait is intended, so it counts neither as queue time nor as a stall.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

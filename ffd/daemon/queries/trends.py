@@ -4,8 +4,6 @@ The load changes only with a commit, so the state is sampled shortly after each 
 until the next one. An idle daemon therefore does no work. Each point is the time-weighted average of its interval.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 

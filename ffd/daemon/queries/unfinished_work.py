@@ -8,8 +8,6 @@
 A run with a `verdict` has its outcome decided, and is only ending. An item's `number` is 0 until its first attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ffd.core.model import TERMINAL, Item

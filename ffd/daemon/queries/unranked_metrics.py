@@ -7,8 +7,6 @@ a sweep whose running trials have 0.3 and 0.7    main.loss.best = 0.3 or, withou
 a job that succeeded with NaN                    main.loss.last = "nan"
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

@@ -10,8 +10,6 @@ and readers merge the parts. The series are deleted together with the workflow's
 The size of the leader's last part is recorded as the final size of rank 0, so that readers notice when points are gone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -13,8 +13,6 @@ Only a reader of all files can tell whether batches 3 to 5 were lost. Each batch
 kept as it is, with its number, and the runs between those batches are downsampled separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.daemon.series.curves import MIN_CURVE_COUNT, AttemptCurves, StoredBatch

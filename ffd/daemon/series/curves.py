@@ -15,8 +15,6 @@ a *gap* in the curve. A *source* is a rank with the index of a process, so it ou
 a file that has grown too large with downsampled ones (`AttemptCurves.compacted`).
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from bisect import bisect_left

@@ -10,8 +10,6 @@ that exceeds `limits.series_bytes` is replaced with a downsampled one of at most
 reported a metric. If several report the same metric, only the lowest source counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -5,8 +5,6 @@ and downsamples them until the response is full. A cached item has the curves of
 made its result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterator

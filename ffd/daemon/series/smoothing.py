@@ -6,8 +6,6 @@ Averages must be computed before points are selected. `downsample` keeps extreme
     downsampled    0           1     0    mean 0.33
 """
 
-from __future__ import annotations
-
 import copy
 from array import array
 

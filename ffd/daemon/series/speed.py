@@ -14,8 +14,6 @@ once for each comparison, and once after a change of leader, to find the speed a
 calls `with_speeds` for the status of items.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from contextlib import suppress

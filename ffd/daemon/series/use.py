@@ -7,8 +7,6 @@ the workflow was accepted, so a later attempt never replaces an earlier one's po
 `POINTS_PER_S` points a second, however many replicas and GPUs they have.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import aclosing
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ A grant outlives its URLs, because a server finishes an upload that started in t
 blobs are counted again, which includes those that were really uploaded.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 

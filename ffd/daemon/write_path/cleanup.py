@@ -14,8 +14,6 @@ gives the operator's daemon time to record one.
 A new term calls `Cleanup.adopt_policy`. The jobs that delete data do so inside `step`, which records their failures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

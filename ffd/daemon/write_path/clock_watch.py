@@ -8,8 +8,6 @@ While tasks run, the leader saves the time in the record `ALIVE_RECORD`. The nex
 they ran, and whether its own clock is behind. `core.handlers.run_times` acts on both.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ffd.core.reports import ClockStepped, TermBegan

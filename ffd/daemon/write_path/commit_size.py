@@ -9,8 +9,6 @@ before the core sees an input:
   example in an event, an item's row and a cached result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ The in-memory state changes before the store has saved the change. API handlers 
 confirms the commit. They also wait while a worker thread is modifying the state.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

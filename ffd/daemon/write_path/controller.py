@@ -16,8 +16,6 @@ them and queues the result as commit N+1. The in-memory state can therefore be a
 Each `failpoints.reach` call marks a place where tests can inject a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -13,8 +13,6 @@ A report that can decide something never waits, and neither does any report of a
 one attempt stay in order. Nothing is lost in a crash, because a report counts as delivered only after its commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

@@ -12,8 +12,6 @@ queue is full, senders block. The watcher then stops reading, and the runtime ke
 The engine, the watcher and the timers add inputs. The controller is the only consumer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Sequence

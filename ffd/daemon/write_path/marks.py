@@ -5,8 +5,6 @@ commits were lost. A *place* stores a mark. This module has the places in the bl
 and a runtime may have one too. An *exclusive* place serves one database at a time, so any mark in it counts.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

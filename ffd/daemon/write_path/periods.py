@@ -3,8 +3,6 @@
 A workflow expires only by a period that someone wrote. An omitted period keeps it forever.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.model import Listing

@@ -11,8 +11,6 @@ out whenever the runtime re-sends it.
 The same procedure finds an input whose result the store cannot take, such as a value that is too large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 
 from ffd.core.commands import AnyCommand

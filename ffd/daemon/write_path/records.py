@@ -4,8 +4,6 @@
 as a *view* that each commit updates. `plugins.interfaces.records` defines the interface.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ Recovery loads the active workflows from the store and asks the runtime which re
 Recovery time depends on the amount of active work, not on the size of the history.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -15,8 +15,6 @@ the database's record of its restores. The *high-water file* in the state direct
 the database's latest commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress

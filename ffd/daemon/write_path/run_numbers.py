@@ -8,8 +8,6 @@ An unload may happen between a lookup and its command. So the command carries th
 If that has changed, the core refuses it with `OUTDATED_FIELD`, and the lookup is repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 
 import msgspec

@@ -6,8 +6,6 @@ therefore refuses to lead while a workflow is unfinished, and refuses to retry t
 A *period* is a range of workflow IDs that were submitted with one runtime and work directory.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 In a source tree that is not installed, the entry points are read from pyproject.toml.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The `[limits]` settings table, shared by the settings loader, the daemon and the API server."""
 
-from __future__ import annotations
-
 from ffd.core.limits import Limits as CoreLimits
 
 PAGE_COUNT = 1_000  # maximum entries per list request; the response may still be split into several pages

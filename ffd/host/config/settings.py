@@ -17,8 +17,6 @@ point group:
 * The struct is imported only if the file contains its table or its settings are requested.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import tomllib
 from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints

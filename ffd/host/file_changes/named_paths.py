@@ -18,8 +18,6 @@ A *tree* is a directory or a glob pattern. There are two separate searches:
 The *project* is the submit directory or the code snapshot. *Settings* are the user's configuration files, such as YAML.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -8,8 +8,6 @@ A file on disk is read again only if its status differs from that of the last re
 (ctime), which a program cannot set back as it can the modification time.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

@@ -4,8 +4,6 @@
 it accesses the path, so the reader knows where a thread is stuck. Outside such a thread, `visit` only returns the path.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ A task without a code snapshot reads the user's files only when it starts. `read
 `find_edits` compares recorded files with the disk. `daemon.checks.submitted_files` keeps the records.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -9,8 +9,6 @@
 A leading `?` sets `is_optional`: the path may be temporary or node-local, so its absence is no change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -3,8 +3,6 @@
 Git's own listing would walk all data that is not ignored, so git is asked only for the tracked files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

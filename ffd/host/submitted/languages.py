@@ -3,8 +3,6 @@
 The *hook* (see this package) gives a task the submitted text of an edited file, which works only where Python reads it.
 """
 
-from __future__ import annotations
-
 from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES
 
 

@@ -6,8 +6,6 @@ The search skips hidden names, links to directories, Python environments, creden
 the directories below source files first, so that a data set cannot use up `ENTRIES_COUNT` before a package is reached.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import deque

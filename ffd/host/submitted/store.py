@@ -10,8 +10,6 @@ packs, `save` lists them in the run's entry, and `differing` finds the files tha
 only the state directory, since Slurm's shared file system may hang.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ about artifacts and warnings (see `wrapper_report`). The local and Slurm runtime
 file. `parse_outputs` takes content that a runtime has obtained in another way.
 """
 
-from __future__ import annotations
-
 import codecs
 import errno
 import os

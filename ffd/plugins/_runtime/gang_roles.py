@@ -10,8 +10,6 @@ A runtime supplies each rank's host and the port numbers. Rank 2 of a gang with 
     FFD_ADDRS_rollout_http=b:15002,c:15003      the same in all roles
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

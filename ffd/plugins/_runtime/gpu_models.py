@@ -1,7 +1,5 @@
 """GPU model names, normalized so that a workflow's GPU type means the same on every runtime."""
 
-from __future__ import annotations
-
 import re
 
 

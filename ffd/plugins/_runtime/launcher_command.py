@@ -1,7 +1,5 @@
 """Build the command that runs a replica's program under one of the launchers in `ffd._runner.launchers`."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Sequence

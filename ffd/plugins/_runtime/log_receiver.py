@@ -10,8 +10,6 @@ example, after 50 bytes, a gap of 40 and a marker of 63:
     90 113 0    the output's byte 90 is at the stored offset 113, and the log is still open
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -20,8 +20,6 @@ Log lines have no timestamps. If a log grows for more than a second, its size is
 Unix time in milliseconds. Older entries are downsampled. Logs without an index are dated by the file's own timestamp.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The note goes into the exit report, which the database keeps. Only an item's las
 itself is marked too, in a way that needs no free space.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -5,8 +5,6 @@ recorder before the launch. The recorder logs to `<prefix>.reads`, and `with_rea
 Each entry of the log is (kind, path, value). For a read, the value is the file's *version*, which shows a later change.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """Build the program that `python -` must read from stdin to send a replica's files (see `file_sender`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Hole punching: free a byte range inside a file without changing any offsets. Works on Linux and macOS."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -8,8 +8,6 @@ Python imports the first `sitecustomize` on its path when it starts. These call
 gets out of the way: it imports the `sitecustomize` that it hides, and leaves nothing in `sys.modules`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 FILE_NAME = "sitecustomize.py"

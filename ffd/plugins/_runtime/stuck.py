@@ -11,8 +11,6 @@ A local daemon that restarts during the wait starts it again. With `proctrack/cg
 Otherwise ffd keeps the allocation, until its time limit at most. The grace period of an `sbatch` task is `KillWait`.
 """
 
-from __future__ import annotations
-
 PATIENCE_S = 120.0  # How long a replica may outlive its grace period. Kubernetes uses `kubernetes.patience_ms`.
 EXIT_MESSAGE = "the replica could not be killed, so the attempt ended without it"
 

@@ -14,8 +14,6 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 | The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable, Sequence

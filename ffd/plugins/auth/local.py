@@ -5,8 +5,6 @@ over a Unix socket, but not over loopback TCP, where it could be a proxy for oth
 tokens are rejected.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

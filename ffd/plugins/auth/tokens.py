@@ -15,8 +15,6 @@ Tokens are long random strings, so one round of SHA-256 is sufficient. Changes t
 request.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

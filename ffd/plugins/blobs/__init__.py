@@ -4,8 +4,6 @@ Start with `directory`, which keeps objects in files. Then read `s3`, for bucket
 transfers that bypass the daemon.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ffd.errors import WrongSettings

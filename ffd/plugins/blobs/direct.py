@@ -1,7 +1,5 @@
 """The optional interface of a blob store that clients and tasks can reach directly, through presigned URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol, runtime_checkable
 

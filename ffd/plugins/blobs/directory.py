@@ -4,8 +4,6 @@ An object is written to `.incoming/`, synced, and then renamed to its key, so a 
 Every operation runs in a thread, because a shared file system can hang.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

@@ -1,7 +1,5 @@
 """A blob store in memory, for tests and simulations."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 
 from ffd.plugins.interfaces.blob_store import BlobInfo, check_key, missing_object

@@ -6,8 +6,6 @@ hand out (see `signed_uploads`). That test is the *probe*, and its result a `Ver
 is bound to the content's SHA-256.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

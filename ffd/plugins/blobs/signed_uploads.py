@@ -7,8 +7,6 @@ and also each of `SIZE_MISUSES` if projects have a quota. With `blobs.unchecked_
 `COPY_MISUSE`, which could read another project's objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -4,8 +4,6 @@ The bucket library, obstore, does not reveal an IAM role's temporary key, so bot
 the same role.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ Garbage collection touches only `projects/`. The backends are in `ffd.plugins.bl
 `ffd.testing.conformance.blobs` has their test suite.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterable, AsyncIterator
 from typing import NamedTuple, Protocol

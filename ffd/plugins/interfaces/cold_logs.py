@@ -5,8 +5,6 @@ overlap, e.g. after a failover, and then hold the same bytes. A repeated or late
 stores need no locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

@@ -8,8 +8,6 @@
 The kinds are the labels of the gauge `ffd_daemon_problem`, so they must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Literal, NamedTuple, Protocol
 

@@ -9,8 +9,6 @@ Offsets count the bytes of the replica's output. Every batch may be repeated, an
     50                offset 90, 50 bytes, 40 lost     offset 140: a gap marker, and then the data
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Protocol
 
 import msgspec

@@ -3,8 +3,6 @@
 The daemon compares the marks with the database to notice a restore (`daemon.write_path.restores`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -10,8 +10,6 @@ and copied like any other row, and it can be atomic with a command. It differs f
 Keys have the form `KIND/...`, e.g. `secret/research/wandb/key`, and are sorted by their UTF-8 bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

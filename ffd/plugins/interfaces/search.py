@@ -3,8 +3,6 @@
 The stores' indexes contain the hashes that this module computes, so these must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Snapshots of the built-in stores, which let `ffd fsck` run beside a daemon."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from importlib import import_module
 from pathlib import Path

@@ -3,8 +3,6 @@
 A runtime starts `_runtime.file_sender` wherever the files are, and the daemon passes its output on to the client.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 

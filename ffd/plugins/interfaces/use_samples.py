@@ -3,8 +3,6 @@
 A value that could not be measured is None, never 0. `ffd._runner.sampling` produces these types as JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import Annotated, Protocol
 

@@ -8,8 +8,6 @@ An object is a gzip file. Its first line is a JSON header with the format versio
 The newest bytes of slow logs are in the journal (`journal`) until they become segments.
 """
 
-from __future__ import annotations
-
 import gzip
 import re
 import zlib

@@ -6,8 +6,6 @@ Merges keep only the longest of the segments with the same start. Until then the
 queries need no FINAL. Concurrent writes share one INSERT, because each INSERT creates a part.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

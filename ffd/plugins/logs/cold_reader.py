@@ -5,8 +5,6 @@ asks for the `layout`, and then passes it to `read` or `offset_at`. `SegmentGone
 the caller must start again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from bisect import bisect_right

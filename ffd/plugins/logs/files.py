@@ -12,8 +12,6 @@ shared directory may be on a network file system that can hang, so it is never a
 The runtime truncates long logs, and `api.logs` follows several logs at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """File change notifications through Linux inotify. On other systems, callers must poll."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

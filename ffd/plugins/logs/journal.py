@@ -20,8 +20,6 @@ An object is deleted only when segments hold all of its bytes that are still wan
 nothing. No name is used twice. An object is a gzip file with a MessagePack `Round`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import logging

@@ -7,8 +7,6 @@ The cold store holds a log as *segments*, which are byte ranges. `path` is a rep
     <path>.base      the offset at which the local copy starts; only the cold store has the earlier bytes
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """An in-memory log store for tests and simulations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The `[cold_logs]` settings table."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

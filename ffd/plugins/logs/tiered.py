@@ -18,8 +18,6 @@ A local copy's `base` is its first offset, which is 600 for B above. `dropped` i
 `position` tells the runtime where to resume collecting. `hot.is_apart` means that each head node has its own log disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -9,8 +9,6 @@ HKDF-SHA256 derives two values from each line: an AES-256-GCM key, and a public 
 The file is read on every use, so restoring or changing it needs no restart.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import threading

@@ -6,8 +6,6 @@ The run 42 has all its keys in the record `run-secrets/42`, which is written in 
 are encrypted before the run has an ID, so the associated data names their owner instead.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ of the user `ana` is `secret/research/llm wandb/key ana`. The record's key is al
 encryption, so a value that is copied to another project, name or user cannot be decrypted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """The rules for a secret's value that apply to both secret files and stored secrets."""
 
-from __future__ import annotations
-
 from ffd._portable.masker import MIN_SECRET_CHARS
 
 

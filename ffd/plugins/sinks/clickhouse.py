@@ -8,8 +8,6 @@ sink therefore notes how many rows it sent in each minute, and counts them again
 These notes are the `Receipts`, and each minute is a `Span`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

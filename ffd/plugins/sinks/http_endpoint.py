@@ -1,7 +1,5 @@
 """Post JSON to the URL of a sink, and classify the response."""
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import Container, Mapping

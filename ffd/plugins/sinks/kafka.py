@@ -5,8 +5,6 @@ flight at a time, so nothing can overtake a refused batch. The broker acknowledg
 have it, but before any of them has synced it to disk. `kafka_receipts` detects the losses that this allows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -13,8 +13,6 @@ Reading a record needs the `Read` permission. Without it, only a partition that 
 stored events are sent again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

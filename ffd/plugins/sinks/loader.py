@@ -1,7 +1,5 @@
 """Find the classes of the configured sinks."""
 
-from __future__ import annotations
-
 from ffd.core.text import did_you_mean
 from ffd.errors import WrongSettings
 from ffd.host.config import extensions

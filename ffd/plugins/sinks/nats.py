@@ -5,8 +5,6 @@ JetStream would otherwise store the messages that follow a refused one. The clie
 resend old messages, and hide a restart in which the server may have lost some.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Export a trace for each finished workflow, as OTLP over HTTP with JSON encoding."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

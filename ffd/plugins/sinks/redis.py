@@ -5,8 +5,6 @@ One script writes it together with the entries, and both are therefore lost or k
 so a stream can take replays, have several writers and be trimmed.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -13,8 +13,6 @@ next end, so the example has two.
 Every ID is a hash of stored data, so sending a workflow again gives the same spans.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any

@@ -1,7 +1,5 @@
 """TLS for the connections of sinks."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

@@ -1,7 +1,5 @@
 """Export events as webhooks, following the Standard Webhooks specification, or as Slack messages."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import html

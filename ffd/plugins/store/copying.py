@@ -4,8 +4,6 @@ The SQL stores share these definitions so that they export the same rows in the 
 `meta` has the records, and `leaving` lists the workflows whose rows retention is still deleting.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -17,8 +17,6 @@ remaining entry is verified against its own digest. If a commit still has all of
 against the payload digest. Commit numbers jump after a restore, but the digests continue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from itertools import groupby

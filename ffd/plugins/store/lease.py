@@ -20,8 +20,6 @@ There are two faster ways to take over after a crash:
       1.30 s  The standby has seen no change for 1.25 s, and the session is gone. It takes over.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

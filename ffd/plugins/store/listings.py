@@ -1,7 +1,5 @@
 """Helpers that the SQL stores share for listing workflows and reading a workflow's rows."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Any

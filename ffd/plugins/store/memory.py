@@ -4,8 +4,6 @@ Several `MemoryStore` objects can share a `MemoryDatabase` to simulate several p
 the lease, and `close` simulates the death of its process. Operations never yield to the event loop, so they are atomic.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter

@@ -4,8 +4,6 @@
 come from one commit. Reading needs no leader lease, so a daemon may be running.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path

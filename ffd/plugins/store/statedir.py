@@ -3,8 +3,6 @@
 These functions perform blocking file I/O.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@
 holds that lock while it checks each submission.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 

@@ -1,7 +1,5 @@
 """Connect to ClickHouse over its HTTP interface. Event export and log storage share this module."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

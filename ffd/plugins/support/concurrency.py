@@ -1,7 +1,5 @@
 """Run an async function on many values with limited concurrency."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 
 import anyio

@@ -6,8 +6,6 @@ If a stop ends `oldest`, the shell may still run `rm -r out/`. ffd cannot preven
 signal, or if the script has its own TERM trap.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from itertools import dropwhile

@@ -4,8 +4,6 @@ A key has the form `SOURCE-GENERATION-COMMIT-INDEX-AT_MS`. The *generation* coun
 broker does not drop a replay as duplicates. `COMMIT` and `INDEX` are the event's position in the event log.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

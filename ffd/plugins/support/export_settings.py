@@ -1,7 +1,5 @@
 """The `[export]` settings table. It has its own module so that reading settings imports no client library."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ event loop. Network file systems can hang at any time, so they always use a thre
 docs/decisions/0016-small-commits-in-the-loop.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

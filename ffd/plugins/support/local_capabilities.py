@@ -1,7 +1,5 @@
 """The local runtime's capabilities. A dry run without a daemon needs them, but must not pay for loading the runtime."""
 
-from __future__ import annotations
-
 from ffd.plugins.ports import Capabilities
 
 

@@ -3,8 +3,6 @@
 For example, `16x8:H100` describes 16 nodes with 8 H100 GPUs each. Scheduling works as usual, but the GPUs do not exist.
 """
 
-from __future__ import annotations
-
 import re
 
 from ffd.core.model import Node

@@ -3,8 +3,6 @@
 A `PythonHost` tells the task wrapper where environments are kept and how to run uv.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ A workflow's running tasks, checkpoints and $FFD_RUN_DIR exist only where it was
 A database that has never been used with Slurm has no record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 Any part of a URL except its scheme and host can be a credential. For example, the path of a Slack webhook is its key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -10,8 +10,6 @@ A service runs until it is stopped, unless its own `env` makes it exit (see `run
 This module must not use clocks or randomness.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 from typing import Any

@@ -9,8 +9,6 @@ In a setting, `{tenant}` expands to the workflow's project, converted to a uniqu
 The API checks access at submission. Runtimes check again when a task starts, because the settings may have changed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from hashlib import sha256

@@ -9,8 +9,6 @@ waits for runs named `lm`:
 A new leader or a restored database therefore has either the record or the run, and never both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

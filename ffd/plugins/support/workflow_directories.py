@@ -12,8 +12,6 @@ deleted together with the last workflow that uses it. All functions block, so ca
 `remove_task_files` and `remove_item_files` delete only what tasks wrote, under the same condition, and keep the logs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Read what a run's labels say about ranking its *trials*, the items of a sweep: `ffd-maximize: train.accuracy`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -16,8 +16,6 @@ of a job or trial that has not succeeded. A *column* is a `TASK.OUTPUT`. To sort
 `find_column`, `is_highest_best` and `sort_runs`, in this order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any

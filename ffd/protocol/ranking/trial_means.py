@@ -9,8 +9,6 @@
 A *repetition* is a variable such as `seed`. A *setting* is a combination of values of the other variables.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -10,8 +10,6 @@ seed, form a *setting*, which is ranked by its mean (see `trial_means`).
 3  running     0.7
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

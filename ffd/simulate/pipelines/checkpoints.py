@@ -3,8 +3,6 @@
 A task keeps the pace of its latest saves, or else uses a default interval. It saves at least once before it ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from statistics import median_high

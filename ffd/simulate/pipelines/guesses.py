@@ -9,8 +9,6 @@ The first available source is used:
 A guess is *decisive* if a condition, a fan-out or a resource request depends on it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import Any

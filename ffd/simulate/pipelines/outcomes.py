@@ -1,7 +1,5 @@
 """Explain the work that a forecast leaves out: tasks that fail or are skipped, and runs that wait for a person."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container
 

@@ -12,8 +12,6 @@ their keys and indices. `_resolve` follows a chain back to an output. If the var
 expression, as `item` is by `foreach`, it calls `_read` for that expression, which counts as one *hop*.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

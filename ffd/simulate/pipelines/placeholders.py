@@ -10,8 +10,6 @@ then false or fails, the real evaluator tries it with other leaves. Conditions a
 task that has the most GPUs, so the largest of several exclusive branches runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice, product

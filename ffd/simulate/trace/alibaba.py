@@ -4,8 +4,6 @@ name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos,pod_phase,creation_time
 openb-pod-0022,4000,15258,1,220,,BE,Running,9679175,9973826,9679175
 """
 
-from __future__ import annotations
-
 from ffd.simulate.trace.cells import parse_int, timestamp_ms
 from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat
 

@@ -1,7 +1,5 @@
 """Parse the timestamps, durations and integers in a trace's cells. Invalid values raise `CellError`."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

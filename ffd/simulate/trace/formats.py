@@ -1,7 +1,5 @@
 """The registry of tabular trace formats, and format detection from a header row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.simulate.trace.alibaba import ALIBABA

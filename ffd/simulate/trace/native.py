@@ -19,8 +19,6 @@
 An empty cell selects the default. Traces from other schedulers are converted to these columns.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

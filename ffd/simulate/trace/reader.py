@@ -4,8 +4,6 @@ Each row is converted to ffd's own CSV format (see `native.py`) and then to a wo
 compiled once. All errors are reported together, each with its line and column.
 """
 
-from __future__ import annotations
-
 import csv
 from collections import Counter
 from collections.abc import Iterable

@@ -15,8 +15,6 @@
 | `State`, `ExitCode` | The exit code. `0:9` becomes 137, a failed job with `0:0` gets 1, and CANCELLED gets 0. |
 """
 
-from __future__ import annotations
-
 from ffd.simulate.trace.cells import CellError, clock_s, date_ms, parse_int
 from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat, limit_of
 

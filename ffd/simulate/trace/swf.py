@@ -8,8 +8,6 @@ Each line has 18 numbers, with -1 for unknown values. Lines that start with `;` 
 SWF measures jobs in processors. Each processor is simulated as a GPU, or as a CPU if the cluster has no GPUs.
 """
 
-from __future__ import annotations
-
 from ffd.simulate.trace.cells import parse_int, seconds_ms
 from ffd.simulate.trace.trace_format import Cluster, Row, SkipRow, TraceFormat, limit_of
 

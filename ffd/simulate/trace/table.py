@@ -10,8 +10,6 @@ The separator can be a comma, semicolon, tab or `|`. With `|`, quotes are normal
 header are split on whitespace.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Collection, Iterable, Iterator

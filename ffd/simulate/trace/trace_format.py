@@ -4,8 +4,6 @@ Those traces were recorded on hardware that may differ from the simulated cluste
 its GPU request. If the simulated cluster has no GPUs, the job keeps only its CPU request.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The conformance suite for `blob_store.BlobStore`. Call each function in `CHECKS` with an empty store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from random import Random

@@ -3,8 +3,6 @@
 Call each function in `CHECKS` with a store and a database ID under which the store holds nothing yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -3,8 +3,6 @@
 Call each function in `CHECKS` with a `Writer` whose store is empty. The caller is responsible for closing the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager

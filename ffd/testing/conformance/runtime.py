@@ -8,8 +8,6 @@ A check describes a replica's behavior as a `Wish`, and `World.order` turns that
 a `Watched` runtime, through which the check launches it and awaits the reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable

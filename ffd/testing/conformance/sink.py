@@ -5,8 +5,6 @@ Call each function in `CHECKS` with a `Destination` that holds no messages. All 
 `lost_messages_are_detected`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Protocol

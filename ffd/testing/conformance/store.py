@@ -5,8 +5,6 @@ new `Store` on that database, as a separate process would open it. Each check cl
 `store_random` adds differential tests that compare store implementations.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import cast, get_args

@@ -5,8 +5,6 @@ database through two store instances, as two daemons would. Each call depends on
 results, so stores that agree receive identical calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Conformance checks for searches by label, period and handle, and for the records that a store may keep in tables."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from itertools import product

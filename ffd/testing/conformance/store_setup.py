@@ -5,8 +5,6 @@ The events, rows and listings (a workflow's searchable columns) in each commit a
 A check enters `leading`, and passes `commit` the changes (`Part`s) that functions such as `accepted` and `ended` build.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Screens for nodes, GPUs, the queue, fair shares, quotas and the daemon's status."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

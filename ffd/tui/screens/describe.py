@@ -1,7 +1,5 @@
 """The dashboard's equivalent of `ffd describe`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

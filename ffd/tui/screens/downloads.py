@@ -1,7 +1,5 @@
 """The screen that lists what can be downloaded from a workflow or task: artifacts, and the files of attempts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple

@@ -11,9 +11,8 @@ Example:
     enter open  w why  l logs  d describe  x cancel  : go to  ? keys  esc back
 """
 
-from __future__ import annotations
-
 import asyncio
+import builtins
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, ClassVar, cast
@@ -143,7 +142,7 @@ class Frame(Screen[None], inherit_bindings=False):
         yield self._keys
         yield self._prompt
 
-    async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any]]:
+    async def live(self, kind: builtins.type[Any], *where: str, **query: Any) -> AsyncGenerator[LivePage[Any]]:
         """Yield the rows of a list each time they change. See `Feed.live` for the arguments.
 
         The stream unsubscribes from the daemon while another screen covers this one.

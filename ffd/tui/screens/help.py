@@ -1,7 +1,5 @@
 """The help screen, which lists the previous screen's key bindings and its equivalent CLI command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from textual.widget import Widget

@@ -1,7 +1,5 @@
 """The table of a task's items, with the last metrics of those that ended without outputs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress

@@ -7,8 +7,6 @@
 to the loaded page, so a second stream searches the names of all rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, cast

@@ -4,8 +4,6 @@
 search reads all logs of `asked` in a second stream (see `log_search`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The overview's panel that holds the GPU map (`widgets.rack_map`) and its legend, and keeps them up to date."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import aclosing, suppress

@@ -3,8 +3,6 @@
 `Metrics._follow` polls `_find` for the curves of the selected metric, and `_draw` passes the best of them to `Chart`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Iterator, Sequence

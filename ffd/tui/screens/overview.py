@@ -7,8 +7,6 @@ Each panel has its own actions. Tab and the arrow keys move between panels.
 Each update calls `update_frame`, which asks how many lines each panel could fill and lets `overview_layout` place them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing
 from typing import Any

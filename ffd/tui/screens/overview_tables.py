@@ -3,8 +3,6 @@
 Each is a `Listing`, which `screens.overview` shows in a `FedRows`. The numbers in a `Column` are its widths.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, cast

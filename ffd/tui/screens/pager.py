@@ -1,7 +1,5 @@
 """A searchable pager for streaming text, shared by the log and event screens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from textual.binding import Binding

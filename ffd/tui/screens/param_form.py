@@ -3,8 +3,6 @@
 `ParamForm` calls a subclass's `load` when it opens. When the user starts the run, it calls `confirm` and then `start`.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator, Sequence

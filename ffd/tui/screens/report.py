@@ -1,7 +1,5 @@
 """Text screens that poll the daemon for their content, and helpers for laying out that text."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 The overview passes the run to `Preview.select`, which then calls the panel's `load` at intervals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

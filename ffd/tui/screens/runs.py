@@ -4,8 +4,6 @@
 `RunRows` for the overview, and `RunHistory` for the list of all runs. Their base `WorkflowRows` polls why runs wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence

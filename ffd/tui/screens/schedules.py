@@ -1,7 +1,5 @@
 """The list of schedules, with keys to pause, resume and run them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The dashboard's equivalent of `ffd stack`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The dashboard's equivalent of `ffd why`, with number keys that apply the suggested fixes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING

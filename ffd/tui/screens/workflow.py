@@ -1,7 +1,5 @@
 """The six views of a workflow (tasks, graph, timeline, events, outputs and source), and a task's item list."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, ClassVar

@@ -4,8 +4,6 @@ The user *marks* runs with `v`. "Cancel all" and "retry all" apply to the marked
 filter (see `bulk`). `runs.RunHistory` fetches the rows.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import partial

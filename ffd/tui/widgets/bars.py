@@ -1,7 +1,5 @@
 """Single-line bars that show the connection status, breadcrumbs and key hints."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ Example:
       ·  publish    waiting     0/1
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple

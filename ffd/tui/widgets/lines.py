@@ -8,8 +8,6 @@ Subclasses implement `count`, `source` and `draw`. Rendered lines are cached, an
 Comparing by identity works because the client's rows are immutable and unchanged rows are reused.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from rich.segment import Segment

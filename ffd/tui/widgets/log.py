@@ -1,7 +1,5 @@
 """A searchable log widget that prefixes each line with the replica that wrote it."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

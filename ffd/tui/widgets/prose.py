@@ -1,7 +1,5 @@
 """Word-wrapped text for explanations, descriptions and help."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Modal dialogs: a question, and a notice."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rich.text import Text

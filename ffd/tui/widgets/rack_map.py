@@ -4,8 +4,6 @@
 there. Amounts that end in `_millis` are thousandths of a GPU.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import groupby

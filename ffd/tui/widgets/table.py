@@ -4,8 +4,6 @@ The owner passes the rows to `Table.show`, which filters and sorts them. `arrang
 `Lines`, the base class, calls `draw` for each visible line.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ Example:
     train     running     20m                ░░░░░░░██████████████
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

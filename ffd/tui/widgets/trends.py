@@ -1,7 +1,5 @@
 """Charts of utilization, queue depth and failures over the last 30 minutes. Every chart starts at zero."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 The daemon keeps the time of a report only in memory. Activity `is_partial` if the attempt is older than that memory.
 """
 
-from __future__ import annotations
-
 from ffd.core.pages import ActivityPage
 from ffd.core.text import short_duration
 from ffd.views.explain.sentences import shell_ref

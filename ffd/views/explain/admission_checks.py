@@ -4,8 +4,6 @@ They cover workflow suspension, `max_parallel`, disabled tenants and quotas, and
 scheduler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ffd.core.pages import Check

@@ -1,7 +1,5 @@
 """Explain that a workflow waits for another run (`after`)."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

@@ -10,8 +10,6 @@ A workflow's `verdict` is the outcome that it will have, once it is certain to f
 a hang* is ffd's finding about which rank the others waited for.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

@@ -3,8 +3,6 @@
 An item has an `origin` if it reused a result, and a `number` above 0 once it has had an attempt.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

@@ -18,8 +18,6 @@ may not see.
     preemption                              preemption_check
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Its verdict is "fail" if the gang can never fit, "wait" if it needs nodes that a
 work), and otherwise "pass". A *part* of a gang is all its replicas with the same request.
 """
 
-from __future__ import annotations
-
 from ffd.core.pages import Check
 from ffd.core.scheduler.fit.feasibility import (
     closed_hosts,

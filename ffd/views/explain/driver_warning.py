@@ -3,8 +3,6 @@
 `core.handlers.faults.driver_problems` stores that warning.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.scheduler.pending_item import label

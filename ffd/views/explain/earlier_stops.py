@@ -4,8 +4,6 @@ An item's row keeps only its latest cause. The daemon therefore asks `interrupte
 from the event log, and passes that history to `with_stops`.
 """
 
-from __future__ import annotations
-
 from ffd.core.event_text import displacement_purpose
 from ffd.core.model import TERMINAL, Item
 from ffd.core.pages import AnswerPage, ItemPage

@@ -4,8 +4,6 @@ A node or GPU with a streak of them *rests*, and gets no tasks for a while. If t
 that is an *outage*. Starts are then *paced*, so that each user starts one task per turn.
 """
 
-from __future__ import annotations
-
 from ffd.core.cluster.streaks import host_of, user_of
 from ffd.core.pages import Check
 from ffd.core.row_parts.rest import Rest

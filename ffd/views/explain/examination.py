@@ -4,8 +4,6 @@
 *lane* is a group of similar items in the queue, and its *shape* identifies their resource request.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import Place
 from ffd.core.pages import HolderPage
 from ffd.core.queue.groups import (

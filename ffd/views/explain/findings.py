@@ -7,8 +7,6 @@ start as a *guest*, a short task on that gang's idle nodes. A *rest* is a short 
 after several early errors. The *closest* node is the one on which the item comes closest to fitting.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal
 

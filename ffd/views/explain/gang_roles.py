@@ -4,8 +4,6 @@ A gang's *roles*, such as trainer and rollout, may request different resources. 
 request.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ A *window* gives the longest duration that a guest may have, with one limit for 
 *Backfill* is the ordinary case of a task that ends before the reservation begins.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.model import FOREVER_MS

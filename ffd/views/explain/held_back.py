@@ -4,8 +4,6 @@ That gang has either a *reservation*, which is a planned start on certain nodes,
 for it because it has waited too long or is recovering from a failure. `reservation_check` calls this module.
 """
 
-from __future__ import annotations
-
 from ffd.core.model import FOREVER_MS
 from ffd.core.pages import Check
 from ffd.core.queue.groups import (

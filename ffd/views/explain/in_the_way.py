@@ -4,8 +4,6 @@ The gang's *plan* is its reservation, or the hold that keeps its nodes while it 
 short task that was allowed onto the reserved nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

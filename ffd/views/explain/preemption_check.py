@@ -4,8 +4,6 @@ The *victims* are the running attempts that the scheduler would stop. The check 
 stops nothing.
 """
 
-from __future__ import annotations
-
 from ffd.core.pages import Check
 from ffd.core.policy import preempts_by_priority
 from ffd.core.resources import GPUS_PER_USER

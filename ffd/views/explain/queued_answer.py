@@ -8,8 +8,6 @@ The blocking check selects the cause, and its `Findings` supply the details. Not
              closest fit: n1 has ...
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 

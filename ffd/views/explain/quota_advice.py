@@ -13,8 +13,6 @@ the scheduler starts the gang or preempts for it. The project's other pending wo
 plans cover that work too. A plan lowers no quota, and keeps the borrowing and lending limits.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ names *awaited* nodes, on which no new work starts so that they can replace them
 avoids for a while, because it may have caused the failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.model import FOREVER_MS

@@ -7,8 +7,6 @@ The checks share their results through `exam`: `block` is the quota that the ite
 now, `recovery` is its own recovery hold, and `kept` has those of other gangs.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import FOREVER_MS

@@ -8,8 +8,6 @@ reservation is attributed to the gang that is now first in the lane, even if it 
 reservation is attributed to the gang for which it was made (`Reservation.entry`).
 """
 
-from __future__ import annotations
-
 from ffd.core.queue.groups import item_key
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.reservation_owner import reserved_for

@@ -1,7 +1,5 @@
 """Build the first sentence of `ffd why`, which must fit on one line, and split long texts into short lines."""
 
-from __future__ import annotations
-
 import re
 
 LINE_COLUMNS = 80

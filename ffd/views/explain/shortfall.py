@@ -5,8 +5,6 @@ NumPy arrays in `scheduler.fit.fit_index`, without looping over nodes. `holders_
 *holders*, which are the attempts that use those nodes or the gang's reserved nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Literal, NamedTuple

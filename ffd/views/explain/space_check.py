@@ -4,8 +4,6 @@
 `shortfall` describes what it lacks.
 """
 
-from __future__ import annotations
-
 from ffd.core.cluster.node_health import gpus_text
 from ffd.core.model import Place
 from ffd.core.pages import Check

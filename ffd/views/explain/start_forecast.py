@@ -13,8 +13,6 @@ example because it stops avoiding a node, that moment is the lower bound. Cordon
 assumed to stay out of service, so a gang can start sooner if it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -12,8 +12,6 @@ Example:
 If another item is the subject by then, or it waits for another reason, the last call searches again without a break.
 """
 
-from __future__ import annotations
-
 from ffd.core.pages import WhatIfPage
 from ffd.core.scheduler.pending_item import PendingItem, subject_of
 from ffd.core.state.apply import State

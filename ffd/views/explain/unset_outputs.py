@@ -1,7 +1,5 @@
 """Explain an expression that failed because the items of an upstream task succeeded without setting an output."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -23,8 +23,6 @@ A gang that would have to preempt others first counts as still waiting. The dry 
 its `scheduling.patience_ms` has passed, so the gang in question may start later than predicted.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress

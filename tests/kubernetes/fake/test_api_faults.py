@@ -1,7 +1,5 @@
 """Test that a daemon survives every kind of Kubernetes API error, reports it, and still runs each task exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

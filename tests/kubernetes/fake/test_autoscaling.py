@@ -1,7 +1,5 @@
 """Test the placeholder pods that request nodes. `test_real_shared_cluster` runs them against a real scheduler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import anyio

@@ -1,7 +1,5 @@
 """A pod's $FFD_CHECKPOINT_DIR is on a claim, or something watches it."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

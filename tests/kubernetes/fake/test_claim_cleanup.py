@@ -1,7 +1,5 @@
 """Show and delete a run's files on volume claims. `e2e/test_remove_runs.py` adds random orders and crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Test which finished pods stay while others start, and that each is still removed once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

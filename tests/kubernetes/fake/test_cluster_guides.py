@@ -1,7 +1,5 @@
 """Check the settings and workflows in the pages on Kubernetes and Slurm, whose commands need a cluster to run."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

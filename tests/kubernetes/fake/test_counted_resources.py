@@ -1,7 +1,5 @@
 """Test that ffd gives a node no more pods than Kubernetes can bind to it."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -4,8 +4,6 @@ The daemon and the task wrappers are real. One run like that of the long-run gui
 than its timeouts. Finally its program hangs, which must still stop it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Test DRA while drivers, operators and daemons change the cluster under running and starting tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Test the inventory, the pods and `ffd doctor` for DRA drivers and several GPU vendors, on the fake cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Test what `ffd doctor` reports about admission, optional permissions, GPU slices and node pools."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The end marker of a command in a pod is found wherever the stream is split, and never changes the output."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that the Kubernetes runtime reports why each rank of a failing gang ended, and that an outage ends none."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

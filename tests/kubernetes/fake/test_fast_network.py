@@ -1,7 +1,5 @@
 """Gangs that take whole nodes get the fast network, if the operator has turned it on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

@@ -1,7 +1,5 @@
 """Count the requests, events and bytes that a gang costs for each replica. None of them may grow with its size."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Test gangs with roles on the fake API server: their pods, addresses, quotas, failures and failovers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

@@ -1,7 +1,5 @@
 """Test that every host name of a gang has a Service, and that deleted Services and ConfigMaps return."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test each Kubernetes gang backend on the fake API server."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Test that a GPU fault in a pod's log reaches the core, which retries the task on another node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

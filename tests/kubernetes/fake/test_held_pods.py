@@ -1,7 +1,5 @@
 """Test how long a lost node's pods are held, that a slow API server makes none stuck, and withdrawn GPUs."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

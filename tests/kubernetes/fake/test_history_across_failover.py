@@ -1,7 +1,5 @@
 """Test export and cold logs while two head nodes, which share Postgres but no directory, are killed in turn."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

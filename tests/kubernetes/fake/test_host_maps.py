@@ -1,7 +1,5 @@
 """Test that the programs of a large gang get the same hosts from a ConfigMap as from their own pods."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -3,8 +3,6 @@
 A local TLS server records the requests. The slow variants run the same cases with the real kubectl.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

@@ -1,7 +1,5 @@
 """Run the runtime conformance suite against the Kubernetes runtime on the fake API server."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

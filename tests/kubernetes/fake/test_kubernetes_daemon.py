@@ -1,7 +1,5 @@
 """Test a real daemon on the fake cluster, including end-to-end workflows and `kill -9` during gang startup."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

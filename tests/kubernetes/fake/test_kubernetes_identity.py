@@ -1,7 +1,5 @@
 """Test pod token validation and the caching of the cluster's signing keys."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Test that a pod's log is complete when its exit is reported. `test_sidecar_pods.py` tests the batches."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

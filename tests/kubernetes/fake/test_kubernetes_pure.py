@@ -1,7 +1,5 @@
 """Test the runtime's pure functions: pod status classification, pod specs, node inventory and log resumption."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Test how the Kubernetes runtime handles pod failures and API server errors, using the fake API server."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

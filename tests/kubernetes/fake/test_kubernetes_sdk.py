@@ -3,8 +3,6 @@
 The container command runs locally, with a Python that has no packages and a temporary directory in place of /ffd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

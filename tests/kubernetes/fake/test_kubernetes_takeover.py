@@ -3,8 +3,6 @@
 The two daemons have separate state directories and share a Postgres database and a fake cluster.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Test per-tenant namespaces. A problem in one tenant's namespace must not block other tenants."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test what users read about a gang: it stays short, it has the real cause, and it says which logs are missing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

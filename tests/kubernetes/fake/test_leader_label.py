@@ -1,7 +1,5 @@
 """Test the leader's label against a fake API server. `test_control_plane.py` fails over on a real one."""
 
-from __future__ import annotations
-
 import os
 from unittest import mock
 

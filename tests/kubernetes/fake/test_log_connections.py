@@ -1,7 +1,5 @@
 """Test that the logs of a large gang do not set up all their connections at once."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that a declared checkpoint directory outlives its pod, or that the workflow is refused."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from pathlib import Path

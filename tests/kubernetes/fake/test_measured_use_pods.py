@@ -1,7 +1,5 @@
 """Run the programs that measure a pod as local processes, from the SDK's archive, against a real daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

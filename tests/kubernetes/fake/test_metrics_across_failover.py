@@ -3,8 +3,6 @@
 The cluster is the fake one, so the test runs the pod's program itself, with the standalone SDK on Python 3.9.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Test that the runtime reports what is left of the ResourceQuotas, for autoscaling."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

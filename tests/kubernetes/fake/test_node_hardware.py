@@ -1,7 +1,5 @@
 """Test how nodes with the labels of real clusters are understood, scheduled, explained and shown by `ffd doctor`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When nodes count as lost, at the beginning and end of an outage and in small clusters. The tests control time."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Test that messages about the cluster point to the right cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from ffd.core.pages import NodePage

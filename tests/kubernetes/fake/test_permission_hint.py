@@ -1,7 +1,5 @@
 """`ffd why` names the user of a pod that fails on a permission."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

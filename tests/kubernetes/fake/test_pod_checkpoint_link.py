@@ -1,7 +1,5 @@
 """Test the shell commands that link a relative `checkpoint.path` in a pod without the task wrapper."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test that no retry, repeated call or takeover repeats a request that has succeeded."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Test the operator's defaults for pods and for resource requests."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

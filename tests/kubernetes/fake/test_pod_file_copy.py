@@ -1,7 +1,5 @@
 """`ffd cp` on Kubernetes: which pod runs the sender, and what it may read. Local directories stand for the mounts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

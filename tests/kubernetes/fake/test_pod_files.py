@@ -1,7 +1,5 @@
 """Test `files` and artifacts on a volume, by running pod commands in a local shell with a directory as the volume."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test the manifests of pods with a launcher or a host file. `test_real_staging.py` runs such pods."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

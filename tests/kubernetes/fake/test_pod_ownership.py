@@ -1,7 +1,5 @@
 """Test that daemons with different databases never stop each other's pods, and that a daemon recognizes its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Test that gangs wait for a ResourceQuota in order and without holding any of it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Test what a real daemon asks of the autoscaler while a node of a pool rests."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """A scratch volume is an `emptyDir` that needs no permission, and never counts as lasting storage."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One problem of the daemon hides no other, and a run's explanation mentions only the problems that affect it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import get_args
 

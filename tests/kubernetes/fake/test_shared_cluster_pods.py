@@ -1,7 +1,5 @@
 """Test pods on a shared cluster: injected containers, volumes, shared memory, failure causes and GPU slices."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The pod of `ffd shell REF/TASK` can read the original checkpoint, but writes only to its own."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

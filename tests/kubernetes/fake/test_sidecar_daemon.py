@@ -1,7 +1,5 @@
 """Run a pod's relay and shipper as local processes, from the SDK's archive, against a real daemon that is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Test the manifests and resource requests of pods with a sidecar, and how the runtime completes their logs."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

@@ -1,7 +1,5 @@
 """Test the relay, the spool and the shipper, and the daemon's receiver that they talk to, without a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Run the preStop hook and the relay on local processes, with the shells that the test images of real pods lack."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

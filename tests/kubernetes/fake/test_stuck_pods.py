@@ -1,7 +1,5 @@
 """Test that an attempt ends without a pod that cannot be killed, and that its node stays closed until it exits."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Test that a task does not count as idle while the daemon cannot hear its pod."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A pod finds the commands in `$HOME/.local/bin`, after all others."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test that placement respects volume topology, and that pod events explain a pending pod."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

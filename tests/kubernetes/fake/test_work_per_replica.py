@@ -1,7 +1,5 @@
 """Test that the work for one replica, and its waits, do not grow with the size of its gang."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

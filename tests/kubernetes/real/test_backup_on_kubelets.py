@@ -1,7 +1,5 @@
 """Follow the guide to backing up a Helm installation, on real kubelets."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Test the Kubernetes runtime against a real API server, with only the permissions in config/kubernetes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -4,8 +4,6 @@ The run without a daemon follows the tutorial, and `test_real_deployment` runs t
 kubelet only shares an environment between tasks. All packages come from an index on this machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

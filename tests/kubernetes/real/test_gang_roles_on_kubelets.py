@@ -1,7 +1,5 @@
 """The long runs of the gang roles example on real kubelets. `test_real_nodes` runs two copies."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

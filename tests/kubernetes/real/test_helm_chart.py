@@ -1,7 +1,5 @@
 """Test what the Helm chart renders. `test_real_helm_chart.py` sends it to a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

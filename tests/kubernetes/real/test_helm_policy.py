@@ -1,7 +1,5 @@
 """Test the chart's objects for a policy and for GitOps tools. `test_real_helm_policy.py` runs them on kubelets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The long run of random gangs with claims on a real control plane. `test_control_plane` runs a short one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import anyio

@@ -1,7 +1,5 @@
 """Test that a daemon outlives a restart of the real API server, which denies requests while it starts."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

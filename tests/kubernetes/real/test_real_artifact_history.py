@@ -3,8 +3,6 @@
 The same cluster shows that reading a `read_only` claim leaves the owner and permissions of its files alone.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The guide's batch inference runs on two real kubelets (see `inference_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Upgrade the last release's chart and image, with two head nodes on real kubelets, as the manual says."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

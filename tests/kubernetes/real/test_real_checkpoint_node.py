@@ -1,7 +1,5 @@
 """Test on real kubelets that the chart refuses to lose a checkpoint, and can keep it without a shared volume."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A task in a pod needs no options to keep its work and its values, whether or not its image has Python."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

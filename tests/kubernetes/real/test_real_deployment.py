@@ -4,8 +4,6 @@ Two releases share one cluster. The first is the guide's, with only the image se
 Postgres, S3 and single sign-on, and its user connects through nginx.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

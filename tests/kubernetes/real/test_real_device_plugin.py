@@ -1,7 +1,5 @@
 """A node keeps its problem after a real kubelet has given up on its device plugin, which takes five minutes."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

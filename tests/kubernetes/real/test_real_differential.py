@@ -3,8 +3,6 @@
 The same cluster tests a relative `checkpoint.path`, with a checkpoint claim that both nodes share.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """On a real kubelet, a gang's claims are prepared by the node's DRA plugin, and released when the gang ends."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

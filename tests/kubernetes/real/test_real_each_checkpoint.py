@@ -1,7 +1,5 @@
 """Each checkpoint is scored on two real kubelets (see `evaluation_scenario`), and can be copied out and freed."""
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Run one-line jobs on real kubelets whose files do not fit in the blob store, and follow each printed advice."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

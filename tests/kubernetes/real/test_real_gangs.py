@@ -3,8 +3,6 @@
 `kueue_checks` covers the same cases for Kueue. PodGroups need a newer Kubernetes version (see CONTRIBUTING.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

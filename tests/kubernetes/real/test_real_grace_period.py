@@ -1,7 +1,5 @@
 """The whole program gets its grace period in real pods, with and without the task wrapper and the sidecar."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

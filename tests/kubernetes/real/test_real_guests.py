@@ -1,7 +1,5 @@
 """On real kubelets, short jobs run beside a gang that waits for a service, also after a restart of the daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -3,8 +3,6 @@
 The guides' commands and settings are taken from their pages. Only the names of images and hosts, and /etc/ffd, differ.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

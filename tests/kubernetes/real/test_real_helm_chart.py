@@ -1,7 +1,5 @@
 """Install the Helm chart on a real API server. There are no kubelets, so the tests run the pods' programs here."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

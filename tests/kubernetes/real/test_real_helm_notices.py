@@ -1,7 +1,5 @@
 """With the chart on real kubelets, a pod's failure is mailed with its cause and without its secret."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Onboard, change and offboard a team with `helm upgrade`, on real kubelets."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

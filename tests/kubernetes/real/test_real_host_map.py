@@ -1,7 +1,5 @@
 """Test on real kubelets that a large gang gets its hosts from a ConfigMap, which disappears with its pods."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test on real kubelets with real DNS that gangs find their peers, in bursts and through an upgrade."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

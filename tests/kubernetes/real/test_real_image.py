@@ -1,7 +1,5 @@
 """The image from `./dev image` is complete: its programs run in a root file system with nothing else in it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A training run survives the common incidents on three real kubelets (see `incident_scenario`)."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from functools import partial

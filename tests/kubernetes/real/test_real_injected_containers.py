@@ -1,7 +1,5 @@
 """Test injected containers, shared memory, volumes and failure causes on real kubelets."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

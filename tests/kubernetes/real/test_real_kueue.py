@@ -1,7 +1,5 @@
 """Test the Kubernetes runtime against a real Kueue, with the permissions in config/kubernetes/kueue."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -6,8 +6,6 @@ To repeat some pages, set `MANUAL_PAGES="basics resume"`. To reuse the local res
 directory in `MANUAL_LOCAL`. With `-s`, the test prints each page's counts.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Two daemons, Postgres and real kubelets lose no work when their links go silent (see `network_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

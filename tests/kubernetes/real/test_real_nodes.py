@@ -7,8 +7,6 @@
 - Gangs with roles take turns, and a killed service restarts at its address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Test scratch volumes, the user's own commands and the hint about permissions."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

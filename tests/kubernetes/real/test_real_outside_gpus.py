@@ -1,7 +1,5 @@
 """On real kubelets, the GPUs of a pod outside ffd are counted apart, also on a cordoned node."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A value that reaches a pod by any route appears only in the places that `ALLOWED` lists, and so does its token."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

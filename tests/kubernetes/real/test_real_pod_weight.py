@@ -1,7 +1,5 @@
 """Count the bytes that a pod of the README's gang writes to etcd, with the Helm chart on real kubelets."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Compare a Python workflow in pods on real nodes with plain Python (see `tests/differential/test_python_forms.py`)."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

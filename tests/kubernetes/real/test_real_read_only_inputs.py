@@ -1,7 +1,5 @@
 """Test read-only inputs in pods on a real node."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ containerd fails a stop that arrives while the container exits. That hits about 
 relay waits for the runtime's signal. Set $FFD_CANCELS_COUNT for a longer run, and pass `-s` to see each cancel's time.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

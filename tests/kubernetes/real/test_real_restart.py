@@ -1,7 +1,5 @@
 """`ffd restart` on two real kubelets."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test stored secrets on a real API server. `test_real_stacks` passes one to real containers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from pathlib import Path

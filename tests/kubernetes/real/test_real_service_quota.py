@@ -1,7 +1,5 @@
 """Test gangs' Services and the SDK's ConfigMap on a real control plane, with quotas and a tenant's permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Restarts and hangs of services on real kubelets, with and without the sidecar (see `service_scenario`)."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 `shared_cluster` has the profile. No real autoscaler runs here: `add_nodes` stands in for one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Test the sidecar in real pods, under the `restricted` profile. The outage also has a quota and a LimitRange."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

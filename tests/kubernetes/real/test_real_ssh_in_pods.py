@@ -1,7 +1,5 @@
 """`ffd ssh-proxy` with pods on a real node, whose images have no SSH server."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

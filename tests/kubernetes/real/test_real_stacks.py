@@ -1,7 +1,5 @@
 """Test stored secrets, `ffd stack` and the idle timeout's stack record in pods on real nodes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from hashlib import sha256

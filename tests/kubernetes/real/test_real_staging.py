@@ -3,8 +3,6 @@
 The same cluster also tests `ffd exec`, `ffd port-forward` and the launchers for MPI and Ray.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A task whose process cannot be killed moves to the other of two real kubelets, also if its node is lost."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

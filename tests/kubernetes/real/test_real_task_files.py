@@ -1,7 +1,5 @@
 """Test on a real node that an artifact on a volume has no earlier run's files, and that a pod stores unsaved files."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test a template's `pod` table and a volume that ignores `fsGroup` on a real kubelet with and without the sidecar."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test that a training run survives many failures on real kubelets (see `training_scenario`)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

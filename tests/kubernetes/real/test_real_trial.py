@@ -1,7 +1,5 @@
 """`ffd shell -- COMMAND` tries a job that waits for GPUs on a real kubelet."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read a pod's log and artifacts in the web interface, on a real kubelet, and compare them with the commands."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

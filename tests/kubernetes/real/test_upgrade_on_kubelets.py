@@ -1,7 +1,5 @@
 """Pods with and without a sidecar survive an upgrade of the daemon."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The queue `default` allows 16 of the cluster's 32 GPUs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An API server with a blob store."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from types import SimpleNamespace
 

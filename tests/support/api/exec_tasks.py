@@ -1,7 +1,5 @@
 """Running tasks for the tests of `ffd exec`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

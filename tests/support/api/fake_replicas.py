@@ -1,7 +1,5 @@
 """A runtime for the API's tests, whose commands and connections end at once. The command `hang` never ends."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

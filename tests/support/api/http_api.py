@@ -1,7 +1,5 @@
 """An HTTP client for the route and stream tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A daemon with the local runtime that runs in the test's process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

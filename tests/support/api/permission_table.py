@@ -4,8 +4,6 @@ The matrix fills in each request field or path parameter that has a standard nam
 (see `test_api_permission_matrix.standard_fields`). An entry only adds the other fields that a valid request needs.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from msgspec.msgpack import encode

@@ -1,7 +1,5 @@
 """A real daemon with a tokens file and a virtual cluster, for the tests of roles and of the audit log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

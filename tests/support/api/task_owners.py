@@ -1,7 +1,5 @@
 """Users and their runs, for the tests of access to tasks."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.plugins.ports import Grant, Principal

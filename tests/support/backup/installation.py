@@ -1,7 +1,5 @@
 """An installation of ffd that tests operate through its commands, with a real daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

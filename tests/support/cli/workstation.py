@@ -1,7 +1,5 @@
 """One user's machine with real terminals, for tests of the daemons that commands start by themselves."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

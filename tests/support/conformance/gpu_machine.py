@@ -1,7 +1,5 @@
 """A simulated machine with GPUs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Test environments for runtimes: real processes on this machine, and a virtual cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter

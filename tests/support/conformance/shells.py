@@ -1,7 +1,5 @@
 """The shells that ffd's scripts must work with."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run SQL on a store's database."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

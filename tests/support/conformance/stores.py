@@ -1,7 +1,5 @@
 """Open each kind of store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ffd.plugins.ports import Store

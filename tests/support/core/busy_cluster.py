@@ -1,7 +1,5 @@
 """A simulated cluster for tests of how gangs recover while other work is pending."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota
 from ffd.core.model import AttemptId, Node

@@ -1,7 +1,5 @@
 """Hypothesis strategies for workflows and clusters. They stay small, because five tasks can exercise every rule."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from ffd.core.model import Node

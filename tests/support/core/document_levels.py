@@ -1,7 +1,5 @@
 """The fields of a workflow document, by level."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.compiler.raw import RawCache, RawDocument, RawGang, RawResources, RawRetry, RawTask, RawTimeout

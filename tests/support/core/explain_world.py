@@ -1,7 +1,5 @@
 """Play the scenarios in `tests/golden/explain`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A fake cluster on which separate runs meet broken hardware."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.policy import Policy
 from ffd.testing.builders import gpus, nodes, spec, submit, task

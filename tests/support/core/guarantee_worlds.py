@@ -4,8 +4,6 @@
 code: it recomputes quotas and placement from the list of running jobs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The test plays the programs. Only the size of the disk is simulated, from the files that are on it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

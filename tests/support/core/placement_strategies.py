@@ -1,7 +1,5 @@
 """Hypothesis strategies for clusters, requests and gangs that are small enough to check by brute force."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from ffd.core.model import Node

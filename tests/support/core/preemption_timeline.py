@@ -1,7 +1,5 @@
 """Quotas and timelines for the preemption tests."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota
 from ffd.testing.cluster import Cluster

@@ -4,8 +4,6 @@ Finding victims is a knapsack problem, so the scheduler's search may miss a few 
 victims that its search does find is a guarantee, which must hold for every seed.
 """
 
-from __future__ import annotations
-
 import math
 import warnings
 from collections.abc import Mapping, Sequence

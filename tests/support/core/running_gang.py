@@ -1,7 +1,5 @@
 """Start a task and read its view."""
 
-from __future__ import annotations
-
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
 from ffd.testing.builders import from_yaml, nodes, submit

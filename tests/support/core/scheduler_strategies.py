@@ -1,7 +1,5 @@
 """Hypothesis strategies for small clusters, tenants and gangs that cover the scheduler's distinct cases."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 

@@ -4,8 +4,6 @@ The jobs have no estimate, `retry` or `checkpoint`, so they cannot use the reser
 job starts and makes the reservation take effect. That leaves 27 GPUs reserved and unused.
 """
 
-from __future__ import annotations
-
 import json
 
 from ffd.core.commands import Submit

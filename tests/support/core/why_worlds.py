@@ -3,8 +3,6 @@
 Each cluster is built from a recipe, so a test can build an identical copy and apply a what-if change to it.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Run a work queue in the workflow train -> infer -> merge, with simulated workers that record results."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.compiler import compile_document

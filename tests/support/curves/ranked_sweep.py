@@ -1,7 +1,5 @@
 """Real one-line jobs that write their curves to a numbered TensorBoard directory."""
 
-from __future__ import annotations
-
 import os
 import sys
 

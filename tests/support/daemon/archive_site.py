@@ -1,7 +1,5 @@
 """A daemon that archives its workflows to a fake blob store."""
 
-from __future__ import annotations
-
 import anyio
 import anyio.lowlevel
 import anyio.to_thread

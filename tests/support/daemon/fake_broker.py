@@ -1,7 +1,5 @@
 """A daemon that exports its events to a fake broker."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.host.config.settings import Retention

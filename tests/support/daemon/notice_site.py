@@ -1,7 +1,5 @@
 """A daemon on a virtual clock that sends its notices to a real SMTP server."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

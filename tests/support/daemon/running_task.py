@@ -1,7 +1,5 @@
 """Start a task for the tests of SDK calls."""
 
-from __future__ import annotations
-
 from ffd.core.model import AttemptId
 from ffd.daemon.app import Daemon
 from support.daemon.world import pages, submit

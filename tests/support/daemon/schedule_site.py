@@ -1,7 +1,5 @@
 """Daemons that run schedules in virtual time, and two users of the project `lab`."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import anyio

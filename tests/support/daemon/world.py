@@ -4,8 +4,6 @@ Tests run in `ffd.testing.simloop`, which advances the clock only when every cor
 takes no real time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, cast

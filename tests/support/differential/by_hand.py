@@ -4,8 +4,6 @@ Each item gets one ordinary copy of the project, into which its inputs are copie
 run in that one directory. There are no snapshots, links to checkpoints, merged shards or cached results.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A directory in which a test runs workflows."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 The expected result comes from the same file, run with a stand-in for `ffd` in which each step is an ordinary call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import json

@@ -8,8 +8,6 @@ program finds in its directory and environment. The code snapshot, `inputs`, `fi
 take their paths from one small tree, so the paths are often equal or nested.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -4,8 +4,6 @@ The default index has dep 1.0 and 2.0, top 1.0 (which needs dep) and acc 2.0. Th
 another build of dep 2.0. The local package `outer` needs the local package `inner`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

@@ -9,8 +9,6 @@ changes `v` in that step and in the steps that read it. Every input is one that 
 correct runs of the same project therefore have the same outputs, in any directory.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ This is a program so that PYTHONPATH can select a release of ffd, from 0.7.0 on.
 that signals and awaits them are real. The functions in `SENDERS` stand in for the supervisor, Slurm and the kubelet.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import math

@@ -7,8 +7,6 @@ The runner uses only the command line and the public gRPC API. To test another r
 Python interpreter of an environment in which that release is installed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

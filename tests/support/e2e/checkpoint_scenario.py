@@ -7,8 +7,6 @@ The cases put the code snapshot, `inputs`, `files` and an artifact at, above and
 every pair of such choices.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import combinations, product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Trainings with real libraries, whose code and settings are edited while they are queued."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

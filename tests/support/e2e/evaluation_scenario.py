@@ -3,8 +3,6 @@
 The program keeps one checkpoint, and follows the test's orders. Evaluations wait for a file, so they are slower.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

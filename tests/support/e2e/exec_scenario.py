@@ -1,7 +1,5 @@
 """Use `ffd exec` and `ffd port-forward` as a user would. The same checks run on the local runtime and on real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

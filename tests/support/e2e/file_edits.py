@@ -1,7 +1,5 @@
 """The ways in which people edit, replace or only touch a file."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import NamedTuple
 

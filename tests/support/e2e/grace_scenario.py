@@ -1,7 +1,5 @@
 """Stop a program that needs time to save, in each form in which a task can start it, on any runtime."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Run a guide's training recipe on a real daemon, with the tiny models and injected faults in `trainers`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

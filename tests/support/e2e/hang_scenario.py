@@ -1,7 +1,5 @@
 """A hung gang names the awaited rank and replaces only its node, on any runtime with three nodes (`hanging_ranks`)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from itertools import product

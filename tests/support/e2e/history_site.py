@@ -1,7 +1,5 @@
 """A real daemon with long-term storage."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

@@ -5,8 +5,6 @@ always pending, and end only when the gang needs a replacement node. A gang that
 never start again.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

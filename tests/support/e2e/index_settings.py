@@ -1,7 +1,5 @@
 """The package index settings that a task needs."""
 
-from __future__ import annotations
-
 import zipfile
 from importlib.metadata import distribution
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run the example of batch-inference.md with its real model. Only the installation uses the network."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

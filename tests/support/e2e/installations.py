@@ -1,7 +1,5 @@
 """Real installations of an earlier release on its own Python, and of this version, made with the manual's commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

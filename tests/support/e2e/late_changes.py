@@ -1,7 +1,5 @@
 """A project whose task reports which of its parts it saw in their old state, and the changes to each part."""
 
-from __future__ import annotations
-
 import re
 
 FILES = {

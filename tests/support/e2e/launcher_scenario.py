@@ -3,8 +3,6 @@
 `tests/support/kubernetes/real_launchers.py` and the recipes run the real programs.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 from pathlib import Path

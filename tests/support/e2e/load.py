@@ -1,7 +1,5 @@
 """A workload that keeps a journal, so that crash tests can check that every replica ran exactly once."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -7,8 +7,6 @@ simulation also covers the processes that ffd starts with `-I -S`, such as the s
 The kernel and the shell remain those of Linux.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import importlib

@@ -3,8 +3,6 @@
 Each run needs a whole machine. Those that find the data keep theirs until the end, so only the broken one is ever free.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

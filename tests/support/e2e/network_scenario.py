@@ -11,8 +11,6 @@ A small run is also submitted during each fault that leaves the daemon working. 
 so that one long test shows them all.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Configure daemons and run commands as an operator would."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Plant a marked value by each route into a task that prints them all, and collect what other people can see."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Edit a project's files, and find which of them a run's cache misses name."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """The table of ffd's earlier releases, and the functions that install them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tomllib

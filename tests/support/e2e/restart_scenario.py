@@ -4,8 +4,6 @@ Rank 0 of `train` appends its version and learning rate to its checkpoint when i
 what each attempt ran, and that each had its grace period and the checkpoints of the earlier ones.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A service crashes and hangs beside its trainer, on any runtime (see `small_server`)."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

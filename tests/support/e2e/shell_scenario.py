@@ -1,7 +1,5 @@
 """Use `ffd shell` as a user would, through a terminal."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

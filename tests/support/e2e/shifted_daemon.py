@@ -4,8 +4,6 @@ The link `day` in the working directory points to the number of days that have p
 once, and the files `swept-DAY` and `collected-DAY` appear when the cleanup has run on that day.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 from pathlib import Path

@@ -4,8 +4,6 @@ serve   adds its PID to ATTEMPT.starts, and answers HTTP requests
 train   creates ATTEMPT.training, and holds a connection to the server until ATTEMPT.finish exists
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

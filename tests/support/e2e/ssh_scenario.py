@@ -1,7 +1,5 @@
 """Reach tasks with the real OpenSSH client. The same checks run on the local runtime, Slurm and real nodes."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Submit workflows with stored files to a real daemon."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tasks for `grace_scenario` that use torchdata's real StatefulDataLoader."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -5,8 +5,6 @@ minutely  a schedule with a code snapshot and a secret
 memo      a Python workflow whose first task has a cached, pickled result
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A real daemon that a small team shares, and the command lines of its users."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

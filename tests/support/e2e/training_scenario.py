@@ -9,8 +9,6 @@ withholds one response for each fault, so that the fault happens at its planned 
 The task may fail only as often as a rank is killed, so a failure that is wrongly charged to the program ends the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Try waiting jobs with `ffd shell REF -- COMMAND`. The same checks run on the local runtime, on Slurm and in pods."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

@@ -5,8 +5,6 @@ late     imports ffd before the upgrade but first calls it afterwards, and has a
 after    starts after the upgrade, and reads the results of both
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A real server for each kind of sink, with a consumer. Each class is a `Destination` of the conformance suite."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 Each prints its findings on a line that starts with `found=`. Only the all-reduce needs more than the CUDA driver.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

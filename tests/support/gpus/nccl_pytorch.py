@@ -4,8 +4,6 @@ The watchdog, the log lines and the dumps are then PyTorch's own. A version take
 compiler and binutils. A test that uses it needs the `server` marker.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A machine with stand-ins for nvidia-smi, NVML and the CUDA driver, which all read one list of GPUs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fixtures for a local runtime in the test's own process, on a stand-in machine with four GPUs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

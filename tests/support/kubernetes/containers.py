@@ -1,7 +1,5 @@
 """Build the container of a launch."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -7,8 +7,6 @@ On first use, `micromamba` installs the binaries from conda-forge into the user'
 or containers. Instead, `fake_nodes` simulates the pods.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

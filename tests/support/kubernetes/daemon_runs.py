@@ -1,7 +1,5 @@
 """Run workflows on a daemon with the Kubernetes runtime."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

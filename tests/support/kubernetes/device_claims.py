@@ -1,7 +1,5 @@
 """Create and inspect DRA devices and claims."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stand-in for a kubelet's device plugin. It advertises healthy devices, and cannot give them to a container."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

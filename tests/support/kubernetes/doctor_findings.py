@@ -1,7 +1,5 @@
 """Collect the findings of `ffd doctor`."""
 
-from __future__ import annotations
-
 from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
 from ffd.plugins.ports import Finding
 from support.kubernetes.kubernetes_world import KubernetesWorld

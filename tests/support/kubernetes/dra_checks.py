@@ -1,7 +1,5 @@
 """Checks of ffd's claims against the real scheduler and claim controller, which `test_control_plane` runs."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Build the objects that DRA drivers publish, with the attribute names of NVIDIA's, AMD's and DRANET's drivers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from support.kubernetes.fake_nodes import MERGE, FakeNodes

@@ -5,8 +5,6 @@
 It prints `prepare CLAIM` and `unprepare CLAIM`. The few protobuf messages that it needs are declared below.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

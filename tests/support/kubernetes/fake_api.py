@@ -10,8 +10,6 @@ the pod's node affinity, and `fake_nodes` then simulates the pod.
 The fake implements only part of the API, so `test_control_plane` runs the same checks against a real server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

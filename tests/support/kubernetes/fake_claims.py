@@ -1,7 +1,5 @@
 """Volume claims for the fake cluster. Each is a local directory, on which the cleaner pod's script really runs."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

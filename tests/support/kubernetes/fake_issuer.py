@@ -1,7 +1,5 @@
 """The signing key and the pod tokens of the fake API server."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -8,8 +8,6 @@ workloads without one.
 The status messages match Kueue's. `test_real_kueue` runs the same checks against a real Kueue.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from hashlib import sha256

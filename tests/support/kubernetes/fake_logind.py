@@ -3,8 +3,6 @@
 It implements the few D-Bus messages that one kubelet needs, and serves them on an abstract socket.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -7,8 +7,6 @@ Like kubelets, the nodes report pod status to an API server (fake or real) and s
         await nodes.lose("node-0003")
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ With `has_gate=False`, the server silently drops each pod's `schedulingGroup` fi
 feature gate is disabled.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from support.kubernetes.fake_api import UNSCHEDULABLE, FakeApi, merged

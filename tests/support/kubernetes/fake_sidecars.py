@@ -1,7 +1,5 @@
 """Send the logs of a fake cluster's running pods to real daemons, as their sidecars would."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 `test_volcano` runs the same checks against this fake and the real scheduler.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import GROUP, GROUP_NAME, ROOT, VERSION

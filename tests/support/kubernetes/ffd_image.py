@@ -1,7 +1,5 @@
 """ffd's container image for the tests. `./dev test-full` names the compiled image in $FFD_IMAGE."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

@@ -13,8 +13,6 @@ To try something by hand, run `PYTHONPATH=tests python -m support.kubernetes.ful
 It prints how to run commands in the cluster's network, and stops the cluster on SIGINT or SIGTERM.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Checks that every gang scheduler must pass."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 The cluster has four nodes with 8 GPUs each. With Kueue or Volcano, the queue allows 16 GPUs.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

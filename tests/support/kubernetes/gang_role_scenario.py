@@ -3,8 +3,6 @@
 The daemon must allow the claim `runs`, which holds the directory `runs` in the test's directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

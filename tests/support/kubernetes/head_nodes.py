@@ -4,8 +4,6 @@ The head nodes and the laptop each have a network namespace, and the cluster's n
 daemons are set up as in docs/how-to/high-availability.md, with one DNS name for both and the Helm chart's lease.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Render the Helm chart with the real Helm, and look into the result."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """A release of the chart on `full_cluster`, whose commands use the project `llm`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

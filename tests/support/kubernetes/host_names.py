@@ -1,7 +1,5 @@
 """Start gangs, and check their host names as the cluster's DNS server would resolve them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

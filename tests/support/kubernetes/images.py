@@ -1,7 +1,5 @@
 """Build container images for `real_nodes` from local files, so that no image registry is needed."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

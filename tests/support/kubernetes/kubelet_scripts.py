@@ -1,7 +1,5 @@
 """Run a test's script on a cluster with real kubelets."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

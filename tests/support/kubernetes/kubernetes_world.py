@@ -1,7 +1,5 @@
 """The Kubernetes environment for the runtime conformance suite: fake nodes on a fake or real API server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

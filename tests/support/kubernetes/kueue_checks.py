@@ -4,8 +4,6 @@ The cluster must have four nodes with 8 GPUs each, and a queue named `default` w
 namespace. A pod that ffd does not manage competes for the quota.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.core.effects import Launch

@@ -1,7 +1,5 @@
 """Build launches and pod statuses without a cluster."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run a pod's container as a local process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

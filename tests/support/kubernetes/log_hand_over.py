@@ -1,7 +1,5 @@
 """Hand logs over to a new leader."""
 
-from __future__ import annotations
-
 from ffd.errors import Unavailable
 from ffd.plugins.logs.cold_blobs import BlobColdLogs
 from ffd.plugins.logs.files import FileLogs

@@ -6,8 +6,6 @@ states, outputs, warnings and doubts of each run:
     {"$ ffd run fan.yaml": [0, None], "fan.1": {"state": "succeeded", "doubts": [], "merge": ...}}
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A node pool that can grow."""
 
-from __future__ import annotations
-
 POOL = """
 [kubernetes.pools.h100]
 node_selector = {pool = "h100"}

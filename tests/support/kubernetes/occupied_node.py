@@ -1,7 +1,5 @@
 """Occupy a node with a pod that ffd does not manage."""
 
-from __future__ import annotations
-
 from support.kubernetes.kubernetes_world import KubernetesWorld
 
 

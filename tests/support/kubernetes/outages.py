@@ -1,7 +1,5 @@
 """Run a daemon while the API server fails."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Fixtures and scenarios for a real API server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

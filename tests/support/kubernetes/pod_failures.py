@@ -1,7 +1,5 @@
 """Make pods fail, and read the reported causes."""
 
-from __future__ import annotations
-
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.testing.conformance.runtime import Watched
 from support.kubernetes.fake_nodes import Life

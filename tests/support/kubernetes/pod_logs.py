@@ -1,7 +1,5 @@
 """Read a task's log."""
 
-from __future__ import annotations
-
 from ffd.plugins.logs.files import FileLogs
 from support.kubernetes.kubernetes_world import A, KubernetesWorld
 

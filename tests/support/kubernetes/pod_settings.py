@@ -1,7 +1,5 @@
 """Build runtime settings and pod requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.core.spec import Resources, Spec, Task

@@ -1,7 +1,5 @@
 """Run the pods of a fake cluster as local processes, so that the real wrapper and sidecar talk to the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

@@ -1,7 +1,5 @@
 """Decode a ConfigMap from Kubernetes' protobuf format, for the fake API server."""
 
-from __future__ import annotations
-
 import base64
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """Configure a daemon for the cluster of `real_nodes`, with the shipped permissions and a shared volume."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

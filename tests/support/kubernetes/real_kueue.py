@@ -11,8 +11,6 @@ Tests start Kueue as follows, and then create their own queues and resource flav
         start_kueue(plane)
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import fcntl

@@ -7,8 +7,6 @@ pods mount it at the same path, so it must be on the file system of DIRECTORY.
 The cluster's network namespace has no route to any other machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

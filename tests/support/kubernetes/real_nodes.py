@@ -9,8 +9,6 @@ containerd, runc and the other node tools are unpacked from Debian packages with
 conda-forge.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -12,8 +12,6 @@ Volcano's controllers and webhooks do not run. ffd needs neither, but tests must
         open_queue(plane, "research")
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Search a cluster's objects for a secret."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

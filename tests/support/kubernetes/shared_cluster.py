@@ -1,7 +1,5 @@
 """The additions of a shared cluster for the real control plane: quotas, defaults, policies and injected containers."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

@@ -1,7 +1,5 @@
 """Settings and checks for pods with a sidecar."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 None of the programs imports ffd. They all run at once, in one workflow.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Volumes that belong to one zone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 ZONE = "topology.kubernetes.io/zone"

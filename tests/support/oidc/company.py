@@ -1,7 +1,5 @@
 """A real daemon with users, CI jobs and static tokens, whose schedules run when the test says so."""
 
-from __future__ import annotations
-
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
 

@@ -1,7 +1,5 @@
 """An in-process OpenID Connect provider that approves every login, and a real daemon that trusts it."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import http.client

@@ -1,7 +1,5 @@
 """Log in through the CLI."""
 
-from __future__ import annotations
-
 from ffd._portable.credentials import LoginFile
 from ffd.client.login_flows import LoginFlow
 from ffd.proto.ffd.v1.login_pb2 import Provider

@@ -1,7 +1,5 @@
 """Build and verify tokens."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

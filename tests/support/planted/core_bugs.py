@@ -1,7 +1,5 @@
 """Bugs to plant in the core. Each one is a small, plausible programming mistake."""
 
-from __future__ import annotations
-
 from support.planted.planting import Bug
 
 

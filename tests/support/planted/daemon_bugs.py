@@ -1,7 +1,5 @@
 """Bugs to plant in the daemon's commit, recovery and timer code. The simulation detects most of them."""
 
-from __future__ import annotations
-
 from support.planted.planting import Bug
 
 SIM = "tests/sim/test_simulation.py::test_invariants_hold_under_fault_injection"

@@ -1,7 +1,5 @@
 """Bugs to plant in capacity tracking and placement."""
 
-from __future__ import annotations
-
 from support.planted.planting import Bug
 
 PLACEMENT = "tests/core/test_placement.py"

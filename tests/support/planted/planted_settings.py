@@ -1,7 +1,5 @@
 """A pytest plugin for the runs against a planted bug, which only have to detect it."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

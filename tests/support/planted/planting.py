@@ -4,8 +4,6 @@ Each `Bug` is a small, plausible mistake that breaks one guarantee. Its tests mu
 the guarantee, for example by naming an invariant, a golden file or a test.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A loopback proxy that understands the Postgres wire protocol, so that a test can fail one chosen message."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

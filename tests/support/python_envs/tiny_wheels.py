@@ -1,7 +1,5 @@
 """Build tiny wheels and package indexes, so that the tests of Python environments need no network."""
 
-from __future__ import annotations
-
 import hashlib
 import zipfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Build the stand-in for NVIDIA's management library. nvml_stand_in.c describes its devices."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

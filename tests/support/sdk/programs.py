@@ -1,7 +1,5 @@
 """Run a program that uses the SDK."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

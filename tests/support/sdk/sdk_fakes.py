@@ -4,8 +4,6 @@
 and checkpoints survive a restart, but barriers do not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

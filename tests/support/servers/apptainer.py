@@ -1,7 +1,5 @@
 """Apptainer from conda-forge, and images that are assembled from this machine's programs."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

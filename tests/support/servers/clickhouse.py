@@ -4,8 +4,6 @@ Set FFD_TEST_CLICKHOUSE_URL to `http[s]://USER:PASSWORD@HOST:PORT` to use a real
 drops its own database there.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import uuid

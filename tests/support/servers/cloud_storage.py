@@ -4,8 +4,6 @@ Always give a client the emulator's `keys`, and the `endpoints` of a token servi
 Google's client calls a fixed address, so only tasks, which sign none, may be tested with GKE's identity.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

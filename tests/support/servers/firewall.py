@@ -3,8 +3,6 @@
 Each rule is in the receiver's network namespace, because the sender's kernel would report the drop to its socket.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helm, from conda-forge."""
 
-from __future__ import annotations
-
 from support.servers.lifecycle import from_conda_forge, installed
 
 

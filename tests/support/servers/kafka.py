@@ -1,7 +1,5 @@
 """A single Kafka node in KRaft mode, from Maven Central. It needs Java and Maven."""
 
-from __future__ import annotations
-
 from support.servers.lifecycle import Server, accepts_connections, free_ports, installed, run
 
 VERSION = "4.4.0"

@@ -4,8 +4,6 @@ The user `member` is in two groups and `outsider` in none. Every password and cl
 rotate, so using one twice ends the session.
 """
 
-from __future__ import annotations
-
 import html
 import http.client
 import json

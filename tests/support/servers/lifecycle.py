@@ -1,7 +1,5 @@
 """Install real servers into the user's cache directory, and run them on the loopback interface."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A NATS server with JetStream, built from its Go module."""
 
-from __future__ import annotations
-
 import os
 
 from support.servers.lifecycle import Server, accepts_connections, installed, run

@@ -1,7 +1,5 @@
 """nginx, unpacked from Debian's package, with the configuration in docs/how-to/reverse-proxy.md."""
 
-from __future__ import annotations
-
 import getpass
 import re
 import signal

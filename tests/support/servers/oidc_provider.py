@@ -8,8 +8,6 @@ requested for `RESOURCE`, and ID tokens then have no groups. Refresh tokens rota
         provider.log_in(["ffd", "login", address], "member")
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """A stand-in for a bucket with one object under every key. It can limit each connection's rate, and inject faults."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

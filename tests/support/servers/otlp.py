@@ -1,7 +1,5 @@
 """The OpenTelemetry Collector's OTLP receiver, built from its Go modules. It logs each accepted batch as JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """A Python package index on this machine, with the wheels that the example project needs."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import contextmanager

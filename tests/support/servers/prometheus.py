@@ -1,7 +1,5 @@
 """Prometheus and promtool, unpacked from Debian's package. Installing the package would start a service."""
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 import urllib.request

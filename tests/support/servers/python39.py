@@ -1,7 +1,5 @@
 """Python 3.9, the oldest version that the standalone SDK supports."""
 
-from __future__ import annotations
-
 from support.servers.lifecycle import from_conda_forge, installed
 
 

@@ -1,7 +1,5 @@
 """A Redis server from conda-forge. It persists nothing, so `kill` loses every acknowledged write."""
 
-from __future__ import annotations
-
 from support.servers.lifecycle import Server, accepts_connections, from_conda_forge, installed
 
 

@@ -6,8 +6,6 @@ ignores that checksum, and this release of MinIO lets a trailer replace it.
 SeaweedFS can take 20 s to start, so tests that need any S3 server use MinIO.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from pathlib import Path

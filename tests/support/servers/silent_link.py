@@ -3,8 +3,6 @@
 A relay that merely stopped reading would still answer keepalive probes. This one makes the kernel drop the packets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import socket

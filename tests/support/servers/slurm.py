@@ -16,8 +16,6 @@ started it ends for any reason. A cluster that is started by hand runs until it 
     python tests/support/servers/slurm.py stop DIR             # also removes DIR
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import json

@@ -1,7 +1,5 @@
 """A real SMTP server on the loopback interface, with STARTTLS and a login."""
 
-from __future__ import annotations
-
 import asyncio
 import email
 import email.policy

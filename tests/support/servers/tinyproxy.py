@@ -1,7 +1,5 @@
 """Tinyproxy, an HTTP forward proxy, unpacked from Debian's package."""
 
-from __future__ import annotations
-
 from support.servers.lifecycle import Server, accepts_connections, free_ports, installed, run
 
 SOURCE = "127.0.0.2"  # the address from which the proxy connects to servers

@@ -1,7 +1,5 @@
 """A stand-in for the clouds' token and metadata services, and a gateway that checks its tokens."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

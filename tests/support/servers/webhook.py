@@ -1,7 +1,5 @@
 """A webhook receiver that checks signatures with the Standard Webhooks reference library, and logs each event."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import sys

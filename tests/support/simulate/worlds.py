@@ -1,7 +1,5 @@
 """Build simulated clusters and jobs."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 from ffd.core import events as ev

@@ -5,8 +5,6 @@ fault, the process tree shows which replicas it must hit. Their attempts must en
 replicas must keep their processes.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

@@ -4,8 +4,6 @@ As a script on the login node, this file is the program's monitor: `slurm_traini
 each of the steps, until the attempt is stopped. It prints its address, and then the first step of each attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """Use ffd on the test cluster as its ordinary user does: with a daemon on the login node and the command line."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

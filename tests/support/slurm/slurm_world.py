@@ -4,8 +4,6 @@ It prints one JSON object, which maps each check's name to its traceback, or to 
 `sbatch`, the replicas are `sbatch` tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

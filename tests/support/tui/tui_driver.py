@@ -1,7 +1,5 @@
 """Keyboard and screen helpers for dashboard tests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Headless Chromium from the PATH, driven by Playwright, which is installed into the tests' cache on first use."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

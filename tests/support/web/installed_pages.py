@@ -1,7 +1,5 @@
 """Check that an installation of ffd, such as the executable or the image, serves every file of the web interface."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs that build on each other through a tag, an input and a triggered schedule."""
 
-from __future__ import annotations
-
 import json
 
 from support.waiting import eventually

@@ -1,7 +1,5 @@
 """The pages of a daemon beside its command line, for the tests that compare the two."""
 
-from __future__ import annotations
-
 import json
 import os
 

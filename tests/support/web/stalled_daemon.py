@@ -1,7 +1,5 @@
 """A daemon in a thread whose cluster is stalled. The token `vision` can read only the project of the waiting jobs."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """A daemon in a thread, with the virtual runtime and the tokens `reader` and `writer`, and a plain HTTP client."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -6,8 +6,6 @@ keeps the original's code snapshot, unless an option changes what is copied or l
 A *key* is an `--env` variable with a credential, such as HF_TOKEN. It is sent beside the file, and not in it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

@@ -8,8 +8,6 @@
 Only small directories are searched and split, because each entry that is not code needs a link of its own.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Collection

@@ -3,8 +3,6 @@
 python train.py --lr {lr} # lr=1e-3,1e-4 in ~/mnist
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

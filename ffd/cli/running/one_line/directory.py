@@ -14,8 +14,6 @@ A program can write through a link, so only paths that are named as data get one
 a shared `model.pt` would silently give every trial the same model.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

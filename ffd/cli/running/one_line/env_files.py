@@ -4,8 +4,6 @@ They may hold keys, so they are in neither the code snapshot nor the workflow. T
 and lists their checksums for the task wrapper, which removes the unchanged ones (`ffd._runner.script_copies`).
 """
 
-from __future__ import annotations
-
 import os
 
 from ffd._portable.job_quoting import shell_word

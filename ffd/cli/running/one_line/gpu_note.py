@@ -3,8 +3,6 @@
 The note about --gpus comes first, because many programs silently fall back to the CPU.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Group the options of `ffd run` and `ffd submit` under headings in their help."""
 
-from __future__ import annotations
-
 import click
 
 DEFAULT_SECTION = "Options"  # has the options that no other section lists

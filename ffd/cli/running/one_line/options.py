@@ -4,8 +4,6 @@
 decides whether the arguments are a command or workflow files. For a command, `job_of` builds and checks the `Job`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

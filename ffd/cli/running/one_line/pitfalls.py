@@ -4,8 +4,6 @@ A task cannot read this command's stdin. Data that was redirected or piped to it
 may be meant for another command of the script, so it gets a warning.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

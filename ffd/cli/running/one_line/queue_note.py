@@ -1,7 +1,5 @@
 """Tell the user that a queued command's --total-timeout is running."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

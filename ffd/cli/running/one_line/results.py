@@ -13,8 +13,6 @@ A *trial* is one item of a sweep. `Workflow.is_private` means that the job ran i
 The suggested directory is outside the project, so that the files do not become part of the next code snapshot.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

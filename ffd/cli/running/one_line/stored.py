@@ -1,7 +1,5 @@
 """Recognize a one-line job from its stored definition, so that later commands can print its results."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ffd.cli.running.one_line.options import Job

@@ -9,8 +9,6 @@ an item of a `--sweep`. The command's directory and Python depend on the daemon:
 | run elsewhere              | a private copy, stored as an artifact       | the project's requirements |
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

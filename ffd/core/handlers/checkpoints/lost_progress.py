@@ -7,8 +7,6 @@ item, so that users still see it after the restart. It is dropped if the attempt
 all warnings that its item keeps, and `lost_by_preemption_ms` for the work that a preemption has wasted.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.faults.driver_problems import driver_warning

@@ -9,8 +9,6 @@ and *evicted* if the task wrapper deletes it for lack of space. Its items are th
 means that no task needs it any more. `checkpoints_scanned` handles the wrapper's reports of all this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ffd.core import events as ev

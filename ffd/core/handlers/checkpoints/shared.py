@@ -13,8 +13,6 @@ A *training* is a task with a checkpoint directory, and a `Place` identifies tha
 the runs that save there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from itertools import islice
 from typing import Final

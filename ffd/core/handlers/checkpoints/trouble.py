@@ -13,8 +13,6 @@ run its best checkpoint is a doubt:
     released_winner       a later task would choose a checkpoint that was released
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A drain and its preview both use `victims` to select the attempts to stop, so th
 the queue and is scheduled normally. A node's *mark* is its health record, which includes any scheduled drain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ A node's *problems* are its faults, such as a lost GPU (see `cluster.node_proble
 get an event of their own.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.cluster import node_problems

@@ -4,8 +4,6 @@
 A node's *mark* is its health record: its cordon, drain and quarantine. A healthy node has the mark `UNMARKED`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from ffd.core import effects

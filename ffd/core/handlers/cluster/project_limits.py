@@ -1,7 +1,5 @@
 """Apply a project's maximum priority and run time to its workflows. `core.quota.tenant_rules` computes the limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ffd.core.events import PriorityChanged

@@ -21,8 +21,6 @@ Three bad parameter values in a row look the same. So a task gets only one devic
 maximum time, and no more once it keeps failing on other devices too.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core import effects

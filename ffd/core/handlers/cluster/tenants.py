@@ -8,8 +8,6 @@ A tenant is *declared* if an operator has configured it. Other tenants exist onl
 example by a submission, and have the default settings (`UNDECLARED`). The root tenant's path is "".
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

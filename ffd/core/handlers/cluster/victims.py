@@ -8,8 +8,6 @@ from `cluster.failure_history`, and its `item` is (workflow ID, task name, item 
 record, whose `quarantine` is "closed" while the whole node is in quarantine.
 """
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core.cluster.failure_history import Failure
 from ffd.core.cluster.node_health import gpus_text

@@ -4,8 +4,6 @@ Many programs fall back to the CPU and succeed. A GPU task therefore gets a warn
 time. The warning stays with the item however the attempt ends.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core import events as ev

@@ -34,8 +34,6 @@ A `quarantine_ms` below ten minutes shortens rests in proportion, and also the t
 `python -m bench bystanders` measures what these rules save, and what they cost a healthy cluster.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

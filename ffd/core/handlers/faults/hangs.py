@@ -7,8 +7,6 @@ the *dumps* of PyTorch's flight recorder. `ffd.core.hangs` has the rules for bot
 cause, and a lost node or a cancellation that is reported meanwhile still wins.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

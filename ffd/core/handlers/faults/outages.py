@@ -12,8 +12,6 @@ keep work off the suspected hardware. For example:
     10:33  A gang that started at 10:32 still runs.                        The outage and its rests end.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.cluster.failure_history import ItemKey

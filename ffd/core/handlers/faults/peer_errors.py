@@ -14,8 +14,6 @@ cause, nor retries, nor the health of nodes.
 exception that only says that another process has failed or that this one is being stopped.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

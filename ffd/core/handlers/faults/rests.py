@@ -16,8 +16,6 @@ But healthy hardware rests too, so no probation follows, and a rest ends early f
 `gpus` are keys of `NodeMark.rests`: GPU indices, or `NO_GPU` for the whole node. On Slurm, a whole host rests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from ffd.core import events as ev

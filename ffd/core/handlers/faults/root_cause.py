@@ -19,8 +19,6 @@ or would have failed anyway. So it shows both, in fields that affect neither ret
 `keep_program_error`, and otherwise `add_program_error`. A cause's `tail` is the end of a replica's log.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -13,8 +13,6 @@ Each gang role has one warning. It outlasts a failed attempt, because the next o
 made with the restarted server.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

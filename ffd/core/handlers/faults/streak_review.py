@@ -5,8 +5,6 @@ whether an *outage*, in which tasks fail all over the cluster, has ended. `core.
 scheduler's timer makes sure that a step runs when a review is due.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.handlers.faults import outages, rests

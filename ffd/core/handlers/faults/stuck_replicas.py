@@ -1,7 +1,5 @@
 """Record a *stuck* replica, which could not be killed, in its run's row (see `workflow.checkpoints.stuck_replicas`)."""
 
-from __future__ import annotations
-
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext

@@ -12,8 +12,6 @@ services. All of this follows from the stored attempt, so it holds across a daem
 A *service* is a gang role that only supports the other roles, and runs until ffd stops it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import Attempt, Cause

@@ -1,7 +1,5 @@
 """Combine the launch requests of a task's gang roles into one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

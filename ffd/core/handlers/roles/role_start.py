@@ -4,8 +4,6 @@ A service is a gang role that serves the other roles. It can have a probe (`read
 a probe counts as started only when the probe passes.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.model import Attempt, Cause

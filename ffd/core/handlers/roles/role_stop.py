@@ -6,8 +6,6 @@
 The runtime kills the trainers when the grace period ends, so the second stop always follows.
 """
 
-from __future__ import annotations
-
 from ffd.core import effects
 from ffd.core.handlers.roles.role_exits import have_exited
 from ffd.core.handlers.step_context import StepContext

@@ -16,8 +16,6 @@ An `AwaitedRun` is that copy of the other run's state, with its directory. A *wa
 state `released` means that a user has ended the wait with `ffd set`.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core.cache.after_variables import DIRECTORY_VARIABLE, names_awaited_run, uses_directory, uses_outputs

@@ -11,8 +11,6 @@ For example, a training has `retry: {window: 6h}`:
     Friday 10:00    It gets its nodes.     Its window lasts until 16:00.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ffd.core import events as ev

@@ -15,8 +15,6 @@ A count visits every active attempt, so it runs only when a threshold may have b
 `core.step` calls `count_if_due`, and asks `next_count_ms` when to wake up for the next count.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core import events as ev

@@ -15,8 +15,6 @@ A restart of the daemon forgets the delay, which then counts toward the limits a
     10:15  The run times out, if it is still queued.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.cluster.failure_history import Device

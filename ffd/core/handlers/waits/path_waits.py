@@ -5,8 +5,6 @@ then stays `launching`, and its launch request is held back until the other has 
 schedule replaces a run whose task saves its state before it exits.
 """
 
-from __future__ import annotations
-
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext

@@ -5,8 +5,6 @@ GPUs. `gpu_millis` has the free thousandths of each GPU. Nodes of one *kind* are
 *closed* node accepts no new work, and `mig` counts the free slices of partitioned GPUs.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -12,8 +12,6 @@ The checks ignore whether a node is *closed*, which means unschedulable for now,
 functions explain to `ffd why` what such nodes and faulty GPUs keep a task from doing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Hashable
 
 import msgspec

@@ -13,8 +13,6 @@ have changed since the previous lookup. Callers use `fit_index_of(capacity).vect
 None for all nodes. A *level* of the topology, such as racks, divides the nodes into *domains*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

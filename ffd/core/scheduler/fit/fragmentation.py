@@ -18,8 +18,6 @@ milli-GPUs per GPU) and precomputes how much of each group can run with a given 
 Scoring all nodes then takes a few sums over a nodes x groups array.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

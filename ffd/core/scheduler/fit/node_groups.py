@@ -16,8 +16,6 @@ A *kind* is a class of equal nodes, and a *variant* is a class of equal GPUs. A 
 GPU models or by its kinds. A *model* is a family such as A100, and a *product* is the full name that the node reports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 
 from ffd.core.model import Node

@@ -7,8 +7,6 @@ Callers get the alternative sets of nodes from `model_choices`. Within a set, th
 (`capacity`), and the node's `score`. A *tier* is a level of how equal a gang's GPUs are (see `node_groups`).
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from ffd.core.cluster.capacity import ClusterCapacity

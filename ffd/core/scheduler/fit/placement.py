@@ -29,8 +29,6 @@ The functions share these arguments:
     vectors    how many replicas fit on each node, and each node's score, by node index
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -8,8 +8,6 @@ A placement that fails proves nothing by itself, because its search is limited. 
 4. The search has tried every placement.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import numpy as np

@@ -16,8 +16,6 @@ for each group: its size and the nodes that it may use. A gang's *mixing* is how
 `TOGETHER` (-1) is stricter than 0: roles with the same model must also match each other (see `role_scopes`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.cluster.capacity import ClusterCapacity

@@ -16,8 +16,6 @@ The *fixed* nodes, which belong to no pool, are used in two cases:
 `layout_on` returns the parts. `with_all_nodes` builds the largest possible cluster, for `feasibility`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple

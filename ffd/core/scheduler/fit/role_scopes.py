@@ -24,8 +24,6 @@ with one kind of GPU where possible. `Scopes.of` combines one option per group, 
 network and then by domain. GPU amounts are in thousandths (`millis`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby

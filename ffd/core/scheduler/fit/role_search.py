@@ -15,8 +15,6 @@ failed is not tried again. The problem is bin packing, so the search gives up af
 A *group* is the replicas with equal requests, and its `Part` says which nodes it may use (see `role_scopes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from itertools import islice, product
 from typing import Final

@@ -1,7 +1,5 @@
 """Check whether a gang still fits on nodes that were chosen earlier, such as those of a reservation."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from ffd.core.cluster.capacity import ClusterCapacity, PlacingRoles

@@ -13,8 +13,6 @@ fragmentation, in milli-GPUs (see `scheduler.fit.fragmentation`).
 The scorers assume that the request fits on the node.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Final, Protocol

@@ -17,8 +17,6 @@ A checkpoint has a `skip_reason` if it was superseded or could not be kept. With
 items. `ranking` decides what is released. See also docs/decisions/0035-checkpoint-readers.md.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

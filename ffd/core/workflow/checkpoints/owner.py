@@ -10,8 +10,6 @@ A task that starts over gets a new checkpoint directory from ffd, but finds its 
     is any other                                                                unknown: it depends on the runtime
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from ffd.core.expr import ExprError

@@ -21,8 +21,6 @@ by which it picks. A *table* is (number of winners, positions from best to worst
 superseded checkpoint has a `skip_reason`.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ffd.core.spec import Checkpoint, Ranking

@@ -4,8 +4,6 @@ An item loses its private working directories and its checkpoints, and keeps its
 workflow's row records the attempt whose files are gone, so an item that runs again has files again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 from ffd.core.model import Workflow

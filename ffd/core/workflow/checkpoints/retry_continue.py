@@ -7,8 +7,6 @@ saved through the SDK. It is then retried like a cancelled item, and `evaluate` 
 its checkpoints, the retry is refused, so the task never starts from the beginning unnoticed.
 """
 
-from __future__ import annotations
-
 from ffd.core.commands import Retry
 from ffd.core.text import did_you_mean
 from ffd.core.workflow.checkpoints.removed_files import has_lost_files

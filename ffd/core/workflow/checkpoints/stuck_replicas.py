@@ -4,8 +4,6 @@ Such a process can still overwrite a later attempt's checkpoints. ffd does not k
 plain warning and no doubt about its result.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd.core.events import ReplicaStuck

@@ -16,8 +16,6 @@ copies.
 templates, and `_build` makes the graph of that definition without the templates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -11,8 +11,6 @@ tasks never run. Its field `template`, a `CopyTemplate`, has the list's expressi
 The functions under "manual retry" decide which copies a retry keeps, discards or computes again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from contextlib import suppress
 from typing import Any, Final

@@ -7,8 +7,6 @@ A sub-workflow that fans out has one *copy* of its tasks per value. Its *join* i
 all tasks outside `finally`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.spec import SubworkflowCopy

@@ -10,8 +10,6 @@ task* is the task with `use`. A *copy* is the sub-workflow's tasks for one fan-o
 expression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from ffd.core.expr import references

@@ -5,8 +5,6 @@ copy. That list is empty in workflows that were stored before storage format 4. 
 and see the state of the whole workflow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from msgspec.structs import replace

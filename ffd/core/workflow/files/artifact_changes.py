@@ -12,8 +12,6 @@ If the items of a task fill one directory, readers expect the content that the l
 highest value of `shared`.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping

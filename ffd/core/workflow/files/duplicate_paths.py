@@ -3,8 +3,6 @@
 `handlers.completion` calls `duplicate_path_error`. It compares the artifacts' paths, and their bucket URIs (`to`).
 """
 
-from __future__ import annotations
-
 from ffd.core.packed_env import artifact_destination
 from ffd.core.spec import Task
 from ffd.core.spec_rules.task_expressions import has_file_artifacts

@@ -9,8 +9,6 @@ The first item of `index` is given `/data/a`, but not `/data/b`. Searching the v
 including a task in between that picks the best model and passes its path on as an output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Each task works in its own copy of the code snapshot, so a later task does not s
 `ffd._runner.changed_code` uses the summaries to warn of that.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ffd._portable.command_words import parse_command

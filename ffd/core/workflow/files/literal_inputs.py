@@ -8,8 +8,6 @@ changes it, so the file is verified only if nothing can have changed it since th
 attempt, a single item with one replica, and no other dependent of the producer that could run earlier.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from msgspec.structs import replace

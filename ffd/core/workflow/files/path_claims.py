@@ -25,8 +25,6 @@ through a symlink, the runtime's check of the reader's inputs still detects an o
 `hold`, and `release` when the attempt ends. `Volume.claim` is unrelated: it names a Kubernetes volume claim.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple

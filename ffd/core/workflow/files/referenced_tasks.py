@@ -4,8 +4,6 @@ A path can arrive directly, as in `tasks.train.artifacts.model.uri`, or through 
 `input_artifacts` and `staging` then look for the artifacts of these tasks, so that they can be verified.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

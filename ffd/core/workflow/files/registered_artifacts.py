@@ -4,8 +4,6 @@ Other modules use them to verify a task's inputs and to detect overwritten files
 task exists once in each *copy*. Items or copies may fill one directory together, which is then *shared*.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

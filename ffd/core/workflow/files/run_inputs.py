@@ -4,8 +4,6 @@ The API server resolves each such reference once, at submission, and stores it i
 `inputs` have the URI. Everywhere else, such as in a parameter, the reference stays as it was written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ The API server resolves these *references* before the run exists, so the inputs 
 the constant fan-out values. `UNKNOWN` and `OWN` stand in for values that only the run will have.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ffd.core.model import Workflow

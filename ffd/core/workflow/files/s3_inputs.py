@@ -7,8 +7,6 @@ that the task's expressions name count. A literal URI means whatever the bucket 
 object. Both cache their result as (task, round, value) in `live.upstream_artifacts`, for the task's other items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec

@@ -6,8 +6,6 @@ A launch arrives with its inputs, artifacts, metrics and Python environment pack
 `stage` validates their evaluated values and moves them into a `Staging`, whose class describes each field.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -10,8 +10,6 @@ program searches. The runtime therefore changes nothing, and warns `report` if t
 then decides with `share_run_dir`, and either value ends the warning.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -18,8 +18,6 @@ Paths are compared as text, so a symbolic link or a second mount can hide a coll
 paths of one item. `planned_inputs` and `snapshot_checkpoints` use it to predict other paths in the same way.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -10,8 +10,6 @@ A task with `approve` is a gate. It protects itself and every task that cannot s
 task out from behind it, which *weakens* the gate. `outdated_approvals` and `weakened_gates` find these two cases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -10,8 +10,6 @@ A *doubt* is a warning, stored with the run, that a result may be wrong. `mixed_
 whose trials would come from two code snapshots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ have acted on the failure, so the retry would be refused. Such a retry therefore
 The workflow keeps its round, definition and code, because its other tasks are using them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

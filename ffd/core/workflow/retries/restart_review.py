@@ -13,8 +13,6 @@ If what `prepare` reads does change, it keeps its result, and nothing that is co
 A *gate* is a task with `approve` (see `approval_gates`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -9,8 +9,6 @@ three tasks therefore get `Task.has_older_code`, which keeps their results out o
 A *snapshot* is the copy of the user's project that `code` sends with a submission.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from ffd.core.commands import Restart, Retry

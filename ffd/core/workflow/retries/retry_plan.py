@@ -18,8 +18,6 @@ A task that failed for lack of an output would fail again, so the successful tas
 task (`--continue TASK`) reruns all of its items from their checkpoints, including the successful ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final

@@ -9,8 +9,6 @@ A changed task normally starts over. It is *resumed* from its checkpoints with `
 with `--continue`, which also reruns its successful items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

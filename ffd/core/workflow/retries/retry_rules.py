@@ -22,8 +22,6 @@ A task with `checkpoint` but no `retry` has an *implied retry*. It is a window o
   Such a task is *unwatched*.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

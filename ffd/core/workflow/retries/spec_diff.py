@@ -7,8 +7,6 @@ A sub-workflow that fans out has one *copy* of its tasks per list element, named
 *computed list* depends on the results of other tasks, so its copies are created at run time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ a queue if `has_differing_items` finds trials:
     matrix: {seed: [0, 1]}                     trials
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

@@ -7,8 +7,6 @@ is a *worker* of the queue, asks for the first value of an attempt. It finds two
 * An input from a bucket has been replaced since a worker took values.
 """
 
-from __future__ import annotations
-
 from posixpath import normpath
 
 from ffd.core.model import Doubt, Workflow

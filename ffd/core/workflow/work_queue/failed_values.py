@@ -7,8 +7,6 @@ A value has failed if the function raised an exception for it, or if the program
 stays in `Worker.failed` until it is done. Any other value is *untried*, even if a preemption has interrupted it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

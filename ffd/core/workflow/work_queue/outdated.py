@@ -10,8 +10,6 @@ its values form one result. `Retry.keep_checkpoints` keeps them instead, with a 
 the retry's `plan`, the `waiting` tasks start over, and the `partly` tasks rerun only their unsuccessful items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from ffd.core.commands import Restart, Retry

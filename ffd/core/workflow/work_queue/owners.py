@@ -20,8 +20,6 @@ own positions. `interrupted` lists the positions that failed or during which an 
 `postponed_count` of them wait for its next attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

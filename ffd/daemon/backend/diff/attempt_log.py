@@ -1,7 +1,5 @@
 """Summarize the attempts of each task of a run from the event log, because an item's row has only its last attempt."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ The `Report` collects differences and what cannot be compared. `RunFacts` come f
 from its events. The log's `gap` says why it is incomplete, and its `versions` are the code and params that the run had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Files that users wrote are compared line by line. A Python workflow and a one-li
 a run from before 0.10.0 has none. Their compiled definitions are compared field by field instead.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Any

@@ -4,8 +4,6 @@
 snapshot is a ZIP file. Its *tree* is the project's files, and its *documents* are the submitted workflow files.
 """
 
-from __future__ import annotations
-
 import io
 import stat
 import zipfile

@@ -1,7 +1,5 @@
 """Put two runs' results side by side. A run that declares none has the outputs of its final tasks instead."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

@@ -6,8 +6,6 @@
 Only what gets installed counts. Indexes, mirrors and URLs are neither compared nor shown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

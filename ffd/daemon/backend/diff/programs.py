@@ -1,7 +1,5 @@
 """Compare the images, inputs and variables of the tasks that two runs have in common."""
 
-from __future__ import annotations
-
 from itertools import zip_longest
 
 from ffd.core.spec_rules.locations import STORED_URI

@@ -4,8 +4,6 @@ An entry is a `Difference`, or an `Unknown` for something that ffd could not com
 merged, and the number of entries is limited.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice

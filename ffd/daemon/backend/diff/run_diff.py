@@ -1,7 +1,5 @@
 """Answer `ffd diff`: read two runs and their blobs, and call each comparison. All computation happens in threads."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import anyio.to_thread

@@ -3,8 +3,6 @@
 A *resolver* is a task that the compiler adds for the field `python`. It writes the *lock* of the Python packages.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.compiler.source.used_documents import used_source_of

@@ -3,8 +3,6 @@
 `Patches` writes unified diffs of files. `excerpts` and `clipped` shorten single values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from difflib import SequenceMatcher
 

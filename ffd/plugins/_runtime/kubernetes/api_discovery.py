@@ -1,7 +1,5 @@
 """Version discovery and object deletion for optional Kubernetes API groups, such as Kueue's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

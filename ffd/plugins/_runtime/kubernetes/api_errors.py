@@ -1,7 +1,5 @@
 """Convert the API server's rejections to the exceptions that carry out the actions in `error_policy`."""
 
-from __future__ import annotations
-
 import re
 
 from ffd.errors import FfdError, PluginError, Unavailable

@@ -1,7 +1,5 @@
 """The workflow features that the Kubernetes runtime supports, which depend on the operator's settings."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults, with_fast_network

@@ -10,8 +10,6 @@ directory whose name is a run's ID. The pod therefore deletes only the names tha
 The pod mounts the whole claim, so it runs the operator's image and never a task's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import anyio

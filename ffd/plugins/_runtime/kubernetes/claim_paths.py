@@ -3,8 +3,6 @@
 *Kept checkpoints* are those that `checkpoint.each` keeps for other tasks to read.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ An existing Secret is never changed. Because the chart does not render it, no up
 replace the keys, and Helm's history does not contain them. The ConfigMap gets a copy of the CA certificate.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -4,8 +4,6 @@ Kubernetes offers a device either through a device plugin, as a countable resour
 a driver for Dynamic Resource Allocation (DRA), from which a pod *claims* it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Literal

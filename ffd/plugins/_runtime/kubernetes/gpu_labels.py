@@ -10,8 +10,6 @@ One unit of a node's GPU resource is not always one device. These nodes all adve
 The inventory lists slices under `Node.mig`, so a task that asks for whole GPUs never gets one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -5,8 +5,6 @@ The daemon deletes the pod afterwards. If the daemon dies first, the pod's scrip
 helper of that kind in the namespace deletes the pod object.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

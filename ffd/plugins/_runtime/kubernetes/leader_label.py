@@ -10,8 +10,6 @@ Only a leader changes labels. A former leader may still do so just after a failo
 and corrects it. The label only routes requests: a standby that receives one still redirects it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

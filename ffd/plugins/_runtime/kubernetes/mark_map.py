@@ -5,8 +5,6 @@ A mark says how far the database has come (see `plugins.interfaces.marks`). `rem
 Pods are deleted when they end, but their directories on volume claims stay, so the pods alone cannot reveal a restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

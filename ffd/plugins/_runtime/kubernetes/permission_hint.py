@@ -3,8 +3,6 @@
 The hint is only shown. It changes neither the cause of the failure nor its retries.
 """
 
-from __future__ import annotations
-
 import re
 
 from ffd.plugins._runtime.kubernetes.client.objects import Pod

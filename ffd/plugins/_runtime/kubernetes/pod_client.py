@@ -1,7 +1,5 @@
 """Idempotent API calls that create, patch and delete task pods and create the objects that those pods share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A pod's status says only `ContainerCreating` while a volume fails to attach or t
 is in the pod's warning events. Without permission to read events, the explanation falls back to the status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

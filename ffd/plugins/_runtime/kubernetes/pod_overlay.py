@@ -8,8 +8,6 @@ An extra container becomes a native sidecar, so the kubelet stops it when the ta
 The kubelet stops sidecars in reverse order. ffd's own comes last in the list, so no other can delay the end of the log.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import posixpath

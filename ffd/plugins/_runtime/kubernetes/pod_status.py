@@ -9,8 +9,6 @@ The category decides what happens next. `error` and `oom` are failures of the ta
 `node-lost` count against the node, so they must not be used for a problem that the pod would have on every node.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -13,8 +13,6 @@ Signatures are verified locally against the cluster's public keys (JWKS). The ke
 a token names an unknown key. Tokens issued by ffd itself are handled in `ffd.api.auth.authz`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

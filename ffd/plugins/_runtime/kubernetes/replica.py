@@ -1,7 +1,5 @@
 """The Kubernetes runtime's in-memory record of one replica."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Run the runtime's operations so that an error from the cluster is retried and reported, but never fatal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

@@ -9,8 +9,6 @@ The wait has its own Job for two reasons. The Job with the administrator's token
 Job keeps running after Helm has timed out, so it could otherwise apply a failed release's policy after the rollback.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -19,9 +19,8 @@ Only the first call to the runtime, which connects to the cluster, can raise Plu
 decides about each error from the cluster: it fails one task, or is retried and reported through `degraded`.
 """
 
-from __future__ import annotations
-
 import asyncio
+import builtins
 import contextlib
 import logging
 import math
@@ -144,7 +143,7 @@ class KubernetesRuntime(PodStreams):
         return capabilities_of(settings or KubernetesSettings())
 
     @staticmethod
-    async def checks(settings: KubernetesSettings | None, projects: tuple[str, ...] = ()) -> list[Finding]:
+    async def checks(settings: KubernetesSettings | None, projects: tuple[str, ...] = ()) -> builtins.list[Finding]:
         return await check_cluster(settings or KubernetesSettings(), projects)
 
     # ----------------------------------------------------------------------------------------------- cluster connection
@@ -509,7 +508,7 @@ class KubernetesRuntime(PodStreams):
 
     # ------------------------------------------------------------------------------------------------ runtime interface
 
-    async def list(self) -> list[Found]:
+    async def list(self) -> builtins.list[Found]:
         await self._open()
         return sorted(Found(*replica.key, replica.pod.metadata.name) for replica in self._replicas())
 

@@ -1,7 +1,5 @@
 """The `[kubernetes]` settings. They have their own module so that loading settings does not import the runtime."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, Literal
 

@@ -10,8 +10,6 @@ The supervisor runs as a script, so this module may import only the standard lib
 Without /proc, it finds nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -12,8 +12,6 @@ values, so `PATH: /opt/bin:$PATH` is completed by a shell inside, which then bec
 No value is part of an argument, which other users could read.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

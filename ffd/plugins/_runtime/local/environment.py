@@ -1,7 +1,5 @@
 """Select the variables that a task inherits from its submitter, the daemon or a Slurm worker, and add `srun`."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Collection, Mapping

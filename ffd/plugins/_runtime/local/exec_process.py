@@ -1,7 +1,5 @@
 """The daemon's side of a command that runs in a local replica. `exec_monitor` starts and kills the command."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

@@ -8,8 +8,6 @@ A replica's *record* is the file in which the supervisor saves its exit status. 
 replica's processes have it open. A `key` is (attempt, rank).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -4,8 +4,6 @@ The supervisor imports this module, which may therefore import only the standard
 """
 
 # ruff: noqa: SIM105 - `contextlib.suppress` costs three calls, so the code that runs for every replica avoids it
-from __future__ import annotations
-
 import math
 import os
 import time

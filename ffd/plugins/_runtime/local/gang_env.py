@@ -3,8 +3,6 @@
 All replicas run on this machine, even if they are placed on simulated (`pretend`) nodes, so every host is localhost.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable, Sequence

@@ -9,8 +9,6 @@ modification time that an empty file reserves, and that the pulled file takes ov
     pull     python_3.12-HASH.sif        gets the time 10:00:00, and the empty file is deleted
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -17,8 +17,6 @@ The supervisor and `mask_secrets` import this module, which may therefore import
 `progress_bars`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import math

@@ -4,8 +4,6 @@ The file holds a *mark*: a note of how far the database has come (see `plugins.i
 mark is from commit 900 but the database ends at commit 700, the database has lost commits.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -10,8 +10,6 @@ Without secrets, it only does the supervisor's work of copying the output (see `
 This script may import only the standard library, `log_pipes`, `masker`, `process_tree` and `progress_bars`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

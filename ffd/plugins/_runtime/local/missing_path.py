@@ -1,7 +1,5 @@
 """Find out which path made a process fail to start with ENOENT, which the operating system does not say."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

@@ -8,8 +8,6 @@ If a process cannot be killed, for example because it is blocked on disk I/O, th
 backoff. `stuck_replicas` then ends the replica without that process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Set

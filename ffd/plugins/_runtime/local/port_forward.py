@@ -5,8 +5,6 @@ connection must therefore reach only the replica, and never the daemon or anothe
 the port must be open in one of the replica's processes, and must still be the listener once the connection exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import os

@@ -4,8 +4,6 @@ Linux provides /proc and pidfds; other systems use `ps`. A process is never sign
 must contain the replica's marker (`MARK`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

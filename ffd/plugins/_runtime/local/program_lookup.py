@@ -1,7 +1,5 @@
 """Find a task's programs on this machine, so that a missing one gives a clear error before the task starts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -11,8 +11,6 @@ A script applies its default only if the variable is unset. So the task gets no 
 `[ -z "$PYTHONPATH" ] && PYTHONPATH=src` gives a default too.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from itertools import takewhile

@@ -14,8 +14,6 @@ locked file descriptor, so the lock is released when the last process that holds
 The supervisor is a standalone script and writes records without using this module.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 

@@ -3,8 +3,6 @@
 To stop a replica, the runtime writes its stop file and sends SIGTERM. SIGKILL follows when the grace period ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -5,8 +5,6 @@ right now may therefore belong to a gang. Each attempt's ports are kept in a fil
 the daemon, until the attempt is forgotten.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -7,8 +7,6 @@ The rest of the machine stays in service. A stuck replica stays tracked until it
 beside its record tells the next daemon what it holds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """The daemon's client for the process supervisor. It starts the supervisor if none is running."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -13,8 +13,6 @@ The variable has numbers where they certainly name the assigned GPUs, because so
 `machine` and `gpus.health` decide that for the machine, and `may_renumber` for one replica.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

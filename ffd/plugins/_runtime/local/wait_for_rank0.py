@@ -4,8 +4,6 @@ Rank 0 runs mpirun, which starts all of the real processes. The other replicas o
 exit with 0. They detect the end without the daemon, by waiting for the lock on rank 0's status (record) file.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

@@ -15,8 +15,6 @@ a shell. In a gang, rank 0 registers the artifacts once all ranks have finished,
     find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from itertools import groupby

@@ -3,8 +3,6 @@
 Each copy of a sub-workflow has its own run directory. `core.workflow.files.upstream_run_dirs` chooses which to check.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from ffd._portable.shell_files import load_shell

@@ -22,8 +22,6 @@ one job. Terms:
 * A *stuck* job can never start (`_is_stuck`). That is unrelated to `Worker.stuck`, which is about stuck replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

@@ -4,8 +4,6 @@ The patterns below classify Slurm's refusals and its reasons for keeping a job p
 use them to decide what to request instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The Slurm checks of `ffd doctor`. They submit one small job, and wait for its worker to connect."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -12,8 +12,6 @@ an outage of the daemon or of the shared file system, but not of both.
 The guard is a separate process because the worker can hang on the shared file system, or be killed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

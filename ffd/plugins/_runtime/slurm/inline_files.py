@@ -3,8 +3,6 @@
 The daemon does this and not the workers, because replicas on different nodes may have to take turns with one path.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The daemon's record of one Slurm allocation and its workers. `allocations` updates it, and defines the terms."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import time

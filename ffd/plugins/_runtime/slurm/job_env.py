@@ -12,8 +12,6 @@ changed by Slurm and the site's prolog. A task gets those changes, but nothing t
 The job carries checksums of the first column, because it can outlive the daemon.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -6,8 +6,6 @@ Each line is a replica and its value, or nil to remove it, as MessagePack in Bas
 The file is rewritten once most of its lines are outdated.
 """
 
-from __future__ import annotations
-
 import os
 from base64 import b64decode, b64encode
 from collections.abc import Mapping

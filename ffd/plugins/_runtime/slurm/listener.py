@@ -5,8 +5,6 @@ message says what it is for (see `protocol`). Reports about replicas go to the w
 `stream` opens a connection into a replica, for `ffd exec` and port forwarding.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

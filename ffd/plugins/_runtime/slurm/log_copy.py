@@ -4,8 +4,6 @@ The copy has the same offsets as the original, so its size says where to resume,
 bytes come from the worker while it is connected, because other machines may see its writes only much later.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The login node is one more pool, which the core uses only for the tasks that res
 is an ordinary worker that is started without Slurm, so these tasks have the usual logs, secrets and recovery.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 import subprocess

@@ -7,8 +7,6 @@ The worker calls `describe_node` at its start, and creates a `NodeRuntime` once 
 each launch, it calls `check_gpus` and then `start_ranks`. The other classes replace parts of the local runtime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

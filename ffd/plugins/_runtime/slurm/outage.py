@@ -12,8 +12,6 @@ A worker that does not hear the daemon touches its lease file regularly, which s
 A worker whose tasks are all being stopped loses its lease in any case, because nothing else can stop them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

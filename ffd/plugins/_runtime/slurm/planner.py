@@ -25,8 +25,6 @@ Terms:
 * A *substitute* is a node with another GPU model than the pool's.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

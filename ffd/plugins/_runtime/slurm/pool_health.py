@@ -18,8 +18,6 @@ a large one that ffd replaces with a smaller one unless Slurm starts it at once.
 the GPU model.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -4,8 +4,6 @@ Each `[[slurm.pools]]` table gives one `Pool` for each kind of node in it, the m
 tables, each partition does. GRES is Slurm's term for a generic resource, such as a GPU.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

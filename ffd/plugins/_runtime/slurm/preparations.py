@@ -1,7 +1,5 @@
 """Prepare what tasks need on the daemon's machine before they queue, because many compute nodes have no internet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any

@@ -9,8 +9,6 @@ A worker opens every connection, and its first message says what the connection 
 A running worker may be older than the daemon, so a field's name and meaning must never change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Sequence

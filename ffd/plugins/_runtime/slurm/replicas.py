@@ -9,8 +9,6 @@ worker handles what that worker says. A `Key` is (attempt, rank). To *interrupt*
 its allocations ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -11,8 +11,6 @@ Without the first update, each queued job in turn would start on the resting hos
 job's directory lists the hosts that were added for rests, so that a restarted daemon can tell them from the others.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -6,8 +6,6 @@ of each node. A job with `max_nodes_count` asks for a range of nodes, for an ela
 A queued job can start after an upgrade, so later versions must keep `layout.GUARD` and the guard's arguments.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -1,7 +1,5 @@
 """The `[slurm]` settings. They have their own module so that loading settings does not import the runtime."""
 
-from __future__ import annotations
-
 import os
 import re
 

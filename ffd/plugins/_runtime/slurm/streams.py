@@ -1,7 +1,5 @@
 """Carry `ffd exec` and `ffd port-forward` over a connection between the daemon and a worker."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

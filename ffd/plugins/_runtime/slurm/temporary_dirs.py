@@ -3,8 +3,6 @@
 One job runs many tasks. With the job's own $SLURM_TMPDIR, a program would resume from the files of the previous task.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Both sides present the same self-signed certificate and trust no other. A peer t
 private key file, which keeps out the other users of the login and compute nodes.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 import ssl

@@ -3,8 +3,6 @@
 A task with `checkpoint` is requeued at each time limit. If it never saves, it starts from the beginning every time.
 """
 
-from __future__ import annotations
-
 import os
 
 from ffd.core.effects import Launch

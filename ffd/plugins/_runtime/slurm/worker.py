@@ -18,8 +18,6 @@ A worker ends when the daemon releases it, when its allocation ends, or when it 
 `idle_ms`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -7,8 +7,6 @@ A job chooses its copy when it starts, not when it is submitted. Its batch scrip
 copy of the latest daemon. A job that is queued during an upgrade therefore stays useful to the new daemon.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

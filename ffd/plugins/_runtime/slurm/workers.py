@@ -15,8 +15,6 @@ Only an ended worker is certain to run nothing, so only then are its replicas re
 counts as ended after a further `lost_after_s`, because its guard has killed the tasks by then (see `guard`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -4,8 +4,6 @@ Spare nodes join when tasks are waiting for capacity and leave when their lifeti
 and demonstrate autoscaling, or nodes requested from a batch system, on a laptop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol

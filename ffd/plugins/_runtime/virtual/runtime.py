@@ -7,9 +7,8 @@ injected clock. The `[virtual]` settings let the cluster choose nodes itself or 
 `VirtualCluster` is separate from `VirtualRuntime`, so that a new daemon can adopt running replicas after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
+import builtins
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -303,7 +302,7 @@ class VirtualRuntime:
         for rank in range(ranks):
             self.cluster.stop(attempt, rank, grace_ms)
 
-    async def list(self) -> list[Found]:
+    async def list(self) -> builtins.list[Found]:
         for exited in self.cluster.ended():
             self._on_report(exited)
         return self.cluster.living()

@@ -9,8 +9,6 @@ A token takes these steps:
 5. `claims` checks its lifetime and the issuer's conditions, and derives the user and roles.
 """
 
-from __future__ import annotations
-
 import time
 from base64 import urlsafe_b64decode
 from collections import OrderedDict

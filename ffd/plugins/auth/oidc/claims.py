@@ -8,8 +8,6 @@ give the user `sso:7f3a`, who is in the group `sso:/research/llm` and can write 
 names of different issuers, static tokens and local users apart wherever they are stored or compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 

@@ -10,8 +10,6 @@ With a binding that has the condition `claims = { repository_id = "5678" }`, the
 is remembered with the claims `(("repository_id", ("5678",)),)`. No condition reads `run_id`, so it is not kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An issuer's signing keys: fetched or read from a file, cached, renewed after a rotation, kept during an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The `[oidc]` settings: the trusted token issuers, and the roles that their users get."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal
 from urllib.parse import urlsplit

@@ -6,8 +6,6 @@ An ID token is addressed to a client, so it could pass as an access token where 
 Entra ID. Such a token needs a mark of an access token. A CI system has only one kind of token, which needs no mark.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode
 from typing import Any
 

@@ -8,8 +8,6 @@ The ID token proves who the caller is, and that they logged in to ffd. The acces
 claims about that same user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

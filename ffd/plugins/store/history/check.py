@@ -4,8 +4,6 @@ The *record tables*, `audit` and `archived`, have columns that are derived from 
 `workflow_keys` and `archived_keys` index workflows by label and end time. All of these are derived again and compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 

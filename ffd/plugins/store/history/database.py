@@ -1,7 +1,5 @@
 """The interface through which this package runs SQL on either database."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

@@ -10,8 +10,6 @@ The first step locks out a standby that opened the database before the upgrade. 
 moved records, and would accept workflows without indexing them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

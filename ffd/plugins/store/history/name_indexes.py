@@ -5,8 +5,6 @@ An index of separate columns would also be chosen for a query with only some of 
 its matches. A database gets missing indexes when it is opened.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 KEYS = (("project", "name", "by"), ("project", "name", "state"), ("project", "by"))

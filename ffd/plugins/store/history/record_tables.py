@@ -12,8 +12,6 @@ answers a read of such records from the table's indexes. The archive index works
 a group is its primary record: writing or deleting it writes or deletes the row.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

@@ -9,8 +9,6 @@ An inverted index has one key for each label of a workflow, and one for the time
    that are unfinished or ended since Monday can match, so it walks these instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

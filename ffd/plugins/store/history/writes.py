@@ -5,8 +5,6 @@ The daemon writes audit entries and archived workflows as records. The store tur
 `writes_of` for each commit. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ffd.core.events import WorkflowAccepted

@@ -4,8 +4,6 @@ asyncpg tries a name's addresses one after another under a single timeout, so a 
 it an address instead of the name would break certificate verification, SNI and the lookup in the password file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -10,8 +10,6 @@ Behind a pooler such as PgBouncer, each transaction may use a different server p
 state, such as prepared statements or settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

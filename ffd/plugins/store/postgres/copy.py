@@ -3,8 +3,6 @@
 Both operations run in the caller's transaction, so an interrupted import changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from ffd.plugins.ports import Page

@@ -3,8 +3,6 @@
 The checks change no data. The test commit writes no rows.
 """
 
-from __future__ import annotations
-
 import os
 
 from ffd.core.storage_format import FORMAT

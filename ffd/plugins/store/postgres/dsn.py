@@ -9,8 +9,6 @@ asyncpg reads only URLs, and sends every option that it does not know to the ser
 the libpq options that asyncpg lacks. Error messages never quote an option's value, which could be part of a password.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -11,8 +11,6 @@ The messages never contain a password. Server errors mention only users and data
 settings.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import asyncpg

@@ -4,8 +4,6 @@ The copy takes no lease, but locks its tables against schema changes. After each
 another session is waiting for it. If so, it ends its transaction and starts again later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import ExitStack, suppress

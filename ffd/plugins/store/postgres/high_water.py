@@ -7,8 +7,6 @@ mark is commit 100 and the database ends at commit 97, three commits were lost.
 The mark is updated in memory immediately. It is saved to a file within a second, so that it survives a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """The Postgres side of `store.history`: the table definitions, and connections as that package uses them."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence

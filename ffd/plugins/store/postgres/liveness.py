@@ -5,8 +5,6 @@ Behind a pooler, sessions do not belong to one client. The sign of death is then
 refuses connections. Either sign can be wrong, and neither appears if the leader is frozen or its machine is off.
 """
 
-from __future__ import annotations
-
 import asyncio
 from urllib.parse import urlsplit
 

@@ -11,8 +11,6 @@ row, which every commit also locks. Deletion therefore cannot race with a commit
 retry. The rows of an unlisted workflow are deleted without that lock, because no commit can touch them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 import asyncpg

@@ -7,8 +7,6 @@ The tables are in a schema named `ffd` and match those in `sqlite.schema`, with 
 * `commits` and `story` (the event log) are partitioned by week, so that retention can drop a whole week at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 

@@ -1,7 +1,5 @@
 """The `[postgres]` settings table. It has its own module so that reading settings does not import the driver."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

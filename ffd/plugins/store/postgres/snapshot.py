@@ -4,8 +4,6 @@ A check can take half an hour. A transaction of that length would hold up vacuum
 partitions, so the rows are first copied to a temporary SQLite file, and checked there.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -11,8 +11,6 @@ Every daemon, including a standby, records the highest commit that it has seen (
 commits, e.g. after a failover to a lagging replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from itertools import groupby

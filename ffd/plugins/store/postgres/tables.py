@@ -1,7 +1,5 @@
 """Create ffd's tables and their weekly partitions, and check that the daemon's role may maintain them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -3,8 +3,6 @@
 Each operation opens its own connection. An import is one transaction, so an interrupted import changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

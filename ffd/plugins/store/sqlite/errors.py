@@ -5,8 +5,6 @@ unknown errors, and reports itself as degraded meanwhile. It exits only if the d
 startup.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The SQLite side of `store.history`: the table definitions, and connections as that package uses them."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -7,8 +7,6 @@
 All functions run in the writer thread.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

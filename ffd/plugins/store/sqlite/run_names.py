@@ -1,7 +1,5 @@
 """Read the names of the latest runs for shell completion, which has no time to import the store."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Table definitions and SQL statements for the SQLite store. The `story` table holds the event log."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import msgspec

@@ -4,8 +4,6 @@ The view is a single read transaction. In write-ahead log mode it blocks neither
 cannot be reused until it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

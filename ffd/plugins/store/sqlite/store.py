@@ -10,8 +10,6 @@ A lease renewal waits at most for the pending commits and one retention transact
 commit also counts as a renewal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -7,8 +7,6 @@ Rows are inserted with a few large statements. Each statement releases the GIL, 
 loop can take a full switch interval. With `executemany`, 1,000 rows would take seconds instead of milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import time

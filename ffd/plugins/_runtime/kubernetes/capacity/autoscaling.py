@@ -14,8 +14,6 @@ derived from their spec and the database's ID, so repeating a request or changin
 (`namespace_quotas`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -7,8 +7,6 @@ Quotas with scopes are ignored, because they may not apply to a task's pods. So 
 have GPUs of several vendors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable, Iterator
 from decimal import Decimal
 from typing import Any

@@ -18,8 +18,6 @@ then fits, or another role is rejected and its cost becomes known.
 refuses one. `leave` ends a gang's wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -4,8 +4,6 @@ A server-side dry run returns the pod as it would be stored. Comparing that with
 containers and the defaults of a LimitRange.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.core.effects import Launch

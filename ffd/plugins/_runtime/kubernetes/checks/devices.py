@@ -3,8 +3,6 @@
 DRA is Kubernetes' Dynamic Resource Allocation, and a ComputeDomain lets a gang use NVLink between nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable
 

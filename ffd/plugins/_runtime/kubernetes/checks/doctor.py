@@ -1,7 +1,5 @@
 """Read-only Kubernetes checks for `ffd doctor`: connectivity, RBAC permissions, pod admission and node labels."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The findings of `ffd doctor` that show how the nodes were understood. Nodes that are alike share one finding."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ffd.core.model import Node

@@ -1,7 +1,5 @@
 """Check the settings without which no pod can run."""
 
-from __future__ import annotations
-
 import ipaddress
 from urllib.parse import urlsplit
 

@@ -13,8 +13,6 @@ A request's selector repeats the rules by which ffd counted the devices, so that
 Each attribute is tested for presence first, because an error in a selector keeps the pod from being scheduled at all.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import Counter

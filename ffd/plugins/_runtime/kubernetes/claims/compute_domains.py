@@ -14,8 +14,6 @@ The nodes decide whether a gang needs a domain. NCCL detects their NVLink fabric
 unless it has a channel or `NCCL_SWITCH` is 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

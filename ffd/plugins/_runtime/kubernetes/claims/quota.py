@@ -4,8 +4,6 @@ Kubernetes charges a claim when it creates the claim, which is after it has acce
 gangs could each get claims for half of their pods and wait for each other.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -15,8 +15,6 @@ A plan is kept until its claims are allocated, so that later plans leave it its 
 The roots are also in an annotation of the pod, for the daemon that takes over before the pod is scheduled.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@
 runtime's requests are idempotent, so callers can safely retry them. `error_policy` decides which errors are retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import io

@@ -1,7 +1,5 @@
 """Obtain credentials from a kubeconfig's `exec` plugin, as on EKS, GKE and AKS, or from its legacy `auth-provider`."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

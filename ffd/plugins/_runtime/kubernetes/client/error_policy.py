@@ -10,8 +10,6 @@ The last case looks permanent, but a restarting API server responds this way unt
 Timeouts, broken connections and credential failures have no response, and are also retried and reported.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal, NamedTuple
 

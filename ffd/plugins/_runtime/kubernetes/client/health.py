@@ -5,8 +5,6 @@ failure is routine, because load balancers close idle connections. From the seco
 success, the operation is a problem.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

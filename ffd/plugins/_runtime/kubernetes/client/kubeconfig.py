@@ -4,8 +4,6 @@ A kubeconfig means what it means to kubectl. ffd reads the format itself (`kubec
 merges files in the opposite order and ignores fields such as `as`, which would select another cluster or identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ipaddress

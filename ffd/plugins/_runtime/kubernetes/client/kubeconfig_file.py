@@ -4,8 +4,6 @@ With `KUBECONFIG=a:b`, missing files are skipped, and the first file that sets `
 user or context name wins. A relative path in an entry is relative to the file that defines the entry.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from pathlib import Path

@@ -6,8 +6,6 @@ Kubernetes does not charge it to a ResourceQuota.
 A refusal whose `action` is "done" means that the object already exists (see `error_policy`).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -3,8 +3,6 @@
 Only the fields that ffd reads are declared. The decoder skips all other fields, which keeps watches cheap.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache

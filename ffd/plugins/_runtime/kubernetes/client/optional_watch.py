@@ -1,7 +1,5 @@
 """Run watches that ffd can work without. If a permission is missing, only the information from that watch is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -4,8 +4,6 @@ In JSON, binary data grows by a third, which would bring the SDK close to the 1 
 The field numbers are those of Kubernetes' `generated.proto` files, and never change.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -8,8 +8,6 @@ The server may close a watch at any time without warning, even during a burst of
 relist, the reflector reports each missing object as deleted, because the server will send no event for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -14,8 +14,6 @@ aligned, the pod gets unaligned ones instead of waiting.
 A claim's `matchAttribute` constraint cannot express this. It puts all devices on one root, or leaves the pod pending.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

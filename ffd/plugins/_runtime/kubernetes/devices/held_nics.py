@@ -5,8 +5,6 @@ without RDMA. ffd's scheduler subtracts its tasks' NICs itself, so a node with 8
 to have 4, of which none is free.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 

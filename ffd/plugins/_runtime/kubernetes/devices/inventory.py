@@ -7,8 +7,6 @@ claims. A *foreign* claim belongs to another workload than ffd.
 All of this is optional. Without the API, or without permission for any one of the watches, nodes have no DRA devices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

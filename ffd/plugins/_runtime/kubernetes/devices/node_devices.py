@@ -14,8 +14,6 @@ A *DRA device* is one that a driver for Dynamic Resource Allocation lists in a R
 a node's DRA devices into `Group`s, and `Catalog.translate` takes that result.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Structs for decoding the objects of Dynamic Resource Allocation (DRA), with only the fields that ffd reads."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Meta, Taint

@@ -10,8 +10,6 @@ scheduler therefore still checks whether other workloads have taken the capacity
 the scheduler, and a pod that requests GPUs could run on a node that has none.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Protocol
 
 from ffd.core.effects import Launch

@@ -3,8 +3,6 @@
 Each pod is pinned to its node when it is created, and no other objects are needed. The other backends extend this one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 

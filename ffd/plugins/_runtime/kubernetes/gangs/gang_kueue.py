@@ -18,8 +18,6 @@ pods, ffd supplies a hash without the ports.
 to start a pod, and `dissolve` at the gang's end. `obstacle` says why a pod is waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -8,8 +8,6 @@ If the feature gate is disabled, the API server silently drops the pod's `schedu
 this case.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

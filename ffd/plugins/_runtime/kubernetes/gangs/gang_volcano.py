@@ -14,8 +14,6 @@ Gang roles need no `minTaskMember`, because `minMember` covers every pod. They m
 each pod is pinned to its own node.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from decimal import Decimal

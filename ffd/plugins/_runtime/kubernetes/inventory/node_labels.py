@@ -1,7 +1,5 @@
 """The node labels that describe GPUs and topology. The operator's settings are tried first, and then these tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

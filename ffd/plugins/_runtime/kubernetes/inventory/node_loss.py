@@ -20,8 +20,6 @@ Dedicated control plane nodes are not counted, because they stay ready when the 
 A *suspect* is a node that has stopped being ready, but is not lost yet. `nodes` passes each node's change to `update`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -12,8 +12,6 @@ converts it again with `node_of`. A *held* pod is one that counts as ended but m
 normally *closes* its node, which then gets no new tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from decimal import Decimal

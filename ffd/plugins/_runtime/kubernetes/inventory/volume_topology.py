@@ -8,8 +8,6 @@ The scheduler then keeps the tasks that mount the claim off those nodes. A claim
 nothing, because Kubernetes creates the volume where the first pod runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 

@@ -7,8 +7,6 @@ When a device plugin stops, the kubelet sets `allocatable` to 0, and five minute
 does not list the resource until its plugin has started.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

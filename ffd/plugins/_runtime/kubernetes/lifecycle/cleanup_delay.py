@@ -11,8 +11,6 @@ A finished pod can hold a gang backend's quota, a quota on `count/pods` or Secre
 device claim or a ComputeDomain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -14,8 +14,6 @@ A pod's subdomain cannot change. If step 3 is refused, the first pod is therefor
 The next leader reads the progress from the pods: if two of them have the subdomain, the Service exists.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable, Collection, Iterable

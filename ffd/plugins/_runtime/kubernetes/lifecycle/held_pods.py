@@ -11,8 +11,6 @@ therefore finds it, and closes its node before it places any task. The hold ends
   quotas count it. `removed_pods` then takes over the node's problem.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

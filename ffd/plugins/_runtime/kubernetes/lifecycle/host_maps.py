@@ -10,8 +10,6 @@ gets its own lists. The suffix tells the ConfigMap apart from that of an earlier
 The next leader reads the progress from the pods: if two of them refer to the ConfigMap, it exists.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable, Collection

@@ -12,8 +12,6 @@ ranks of one gang role are compared: another role may take much longer to start,
 failure that is reported in place of its pod's own status.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

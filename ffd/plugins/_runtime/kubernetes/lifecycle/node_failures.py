@@ -1,7 +1,5 @@
 """End the replicas whose nodes have failed. `inventory.node_loss` decides when a node is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes

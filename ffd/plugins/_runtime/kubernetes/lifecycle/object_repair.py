@@ -6,8 +6,6 @@ the SDK's ConfigMap                    a pod is pending on its node
 a gang's own host list and Service     one of its pods is pending on its node
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

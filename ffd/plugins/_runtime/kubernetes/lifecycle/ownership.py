@@ -4,8 +4,6 @@ The core stops every replica that it does not know, so the runtime must never re
 is labeled with the ID of its database (`StoreIdentity`), which standby daemons share and `ffd store copy` preserves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd.errors import WrongSettings

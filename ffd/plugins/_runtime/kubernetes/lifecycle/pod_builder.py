@@ -1,7 +1,5 @@
 """Build the manifests of task pods, with their references to the task's Secret and the SDK's ConfigMap."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

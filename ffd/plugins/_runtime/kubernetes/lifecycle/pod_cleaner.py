@@ -9,8 +9,6 @@ A retry continues where the cleanup failed. If 5 of a gang's 512 deletions fail,
 removed (see `held_pods`). A replica is *forgotten* once its removal has begun.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import partial

@@ -15,8 +15,6 @@ To *withdraw* a gang is to delete its unstarted pods without reporting their end
 `object_repair` calls the `restore_*` methods periodically, in case someone has deleted an object that pods need.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -12,8 +12,6 @@ A replica may have failed only because another rank started too late. `LateStart
 report, and can set a replica's `verdict`, a cause that replaces the one in its pod's status.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

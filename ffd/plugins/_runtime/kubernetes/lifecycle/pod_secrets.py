@@ -9,8 +9,6 @@ so the next leader can finish step 2. The name is random because a pod's name ca
 earlier pod still exists.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from typing import Any

@@ -10,8 +10,6 @@ next daemon knows the answer too, ffd annotates a pod before it deletes it:
 In memory, such a launch failure is the replica's `verdict`, which is reported in place of its pod's own status.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Coroutine

@@ -11,8 +11,6 @@ A label selector could not replace these lists, because users could create pods 
 were never configured.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

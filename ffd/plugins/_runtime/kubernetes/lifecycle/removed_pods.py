@@ -6,8 +6,6 @@ kubelet kills it when the node returns. The ConfigMap of `mark_map` tells the ne
 A *stuck* pod could not be killed, and a *closed* node gets no new tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, field

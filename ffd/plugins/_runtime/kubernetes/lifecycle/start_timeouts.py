@@ -5,8 +5,6 @@ such as a failed image pull. `outcome.kind` is then the error's category, and `o
 permanent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@
 The runtime calls `update_deadline` at each change of a pod, and `lose` when its node is lost. See `_runtime.stuck` too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

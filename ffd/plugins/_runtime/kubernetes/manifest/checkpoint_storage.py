@@ -12,8 +12,6 @@ Without `checkpoint`, the pod mounts the directory's parent. As on the other run
 once the program has created it, and the program can rename or delete it. Its place on the claim is the same.
 """
 
-from __future__ import annotations
-
 from ffd._portable.checkpoint_dir import is_inside
 from ffd.core.effects import Launch
 from ffd.core.workflow.files.path_claims import is_in_scratch

@@ -4,8 +4,6 @@ Both come from the downward API, so they work with any image: the kubelet writes
 gang takes the file and the variables that list hosts from a ConfigMap instead (see `lifecycle.host_maps`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ffd._runner.launchers.options import HOST_VARIABLE

@@ -17,8 +17,6 @@ the file, the kubelet uses the last 2 KiB of the log instead. Tasks can mount th
 use, and scratch volumes, which are deleted with the pod. They cannot name host paths.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -9,8 +9,6 @@ A pod's name is derived from its attempt and rank, so it can be created only onc
 exit is committed. If kubernetes.user_id is above 0, the pod meets the `restricted` Pod Security Standard.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 A *claim* here is a PersistentVolumeClaim. *Kept* checkpoints are those that `checkpoint.each` keeps for other tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ The ConfigMap is immutable and its name contains a content hash, so an upgrade o
 See docs/decisions/0021-sdk-in-pods.md.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from functools import cache, lru_cache

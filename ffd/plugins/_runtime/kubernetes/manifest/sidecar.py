@@ -21,8 +21,6 @@ the share is added to it at submission:
 With `cpu_limit_percent = 100`, the share is always added. The Guaranteed QoS class needs requests equal to limits.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import Any, NamedTuple

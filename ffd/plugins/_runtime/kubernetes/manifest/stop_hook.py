@@ -11,8 +11,6 @@ Every variant of the hook creates the *stop file*, which shows the pod's process
 The hook needs no program besides the shell. In an image without one it fails, and the kubelet sends its own signal.
 """
 
-from __future__ import annotations
-
 from ffd._portable.process_tree import (
     FORK_SERVER,
     LOADER_HANDLERS,

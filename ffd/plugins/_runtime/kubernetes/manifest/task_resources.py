@@ -9,8 +9,6 @@ The need for a node without GPUs, or with a template's `resources`, becomes a no
 inventory (see `derived_labels`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping
 from decimal import Decimal

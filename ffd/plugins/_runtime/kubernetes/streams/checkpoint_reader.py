@@ -4,8 +4,6 @@ The pod has the task's image, user and namespace, so it can read only what the t
 exits by itself once it has been idle for two minutes.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -6,8 +6,6 @@ The kubelet reports some errors as the text of a successful response. Each reque
 only real lines have.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from datetime import datetime

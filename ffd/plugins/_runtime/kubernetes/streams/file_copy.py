@@ -7,8 +7,6 @@ has ended        a reader pod (`checkpoint_reader`)          the checkpoint dire
 Both can also read the checkpoints that `checkpoint.each` keeps for the task or for its readers (`Launch.kept_dirs`).
 """
 
-from __future__ import annotations
-
 import posixpath
 import shlex
 

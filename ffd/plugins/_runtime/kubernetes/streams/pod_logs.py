@@ -14,8 +14,6 @@ The last two have no offsets. A gap marker precedes them unless they overlap the
 pod that a release before 0.12.0 started without a sidecar.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

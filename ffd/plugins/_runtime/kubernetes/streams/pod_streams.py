@@ -5,8 +5,6 @@ connections (see `exec_shell`). One runs it, and prints an *end marker* with its
 kills its processes afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -11,8 +11,6 @@ A pod is *unheard* while the next log batch from its sidecar is overdue. It is *
 that reason. Output that its kubelet shows still counts after the limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

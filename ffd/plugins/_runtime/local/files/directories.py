@@ -5,8 +5,6 @@ directory*, which no other replica or attempt uses. `launch.base_dir` is the dir
 submitted, or "" if the task does not run there.
 """
 
-from __future__ import annotations
-
 import os
 
 from msgspec.structs import replace

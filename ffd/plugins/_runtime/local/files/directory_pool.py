@@ -7,8 +7,6 @@ The empty directories are kept in `<root>/spare/` and are reused after a daemon 
 the pool size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

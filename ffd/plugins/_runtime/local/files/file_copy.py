@@ -1,7 +1,5 @@
 """Send a local replica's files for `ffd cp`. A child process reads them, so a slow disk never blocks the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Read secrets from the files `<directory>/NAME/KEY`, and warn about files that are probably wrong."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ffd._portable.contexts import user_path

@@ -8,8 +8,6 @@ no                     fails twice in a row       `driver-warning`, because a ta
 yes or no              times out or crashes       `driver-warning`, but withheld GPUs stay withheld
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -13,8 +13,6 @@ no answer. NVML is NVIDIA's management library.
 If a probe takes 2 s, a sweep of short tasks therefore waits only once, and CUDA is probed every 4 s while it runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Ask the GPU driver questions through short-lived programs, because a call into a faulty driver can block forever."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ The scheduler would otherwise give a lost or filled GPU to one queued task after
 attempt wait, and they keep their order, from which the core finds a gang's root cause.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

@@ -10,8 +10,6 @@
 CUDA skips an unusable GPU when it numbers the others, so their numbers are certain only in the last case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from ffd._runner.sampling.nvml import LOST

@@ -12,8 +12,6 @@ calls `save` before a replica starts and `after_exit` when it has ended. `node` 
 and `blame_gpus` turns a failure on an unusable GPU into a `gpu-error`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 

@@ -3,8 +3,6 @@
 /proc shows the variables that a process started with, so a program that changes its own variable is not noticed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -7,8 +7,6 @@ NVML, NVIDIA's management library, is read in a short-lived process, so that an 
 resetting a GPU.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 A container, Slurm job or systemd unit may be limited to a part of the machine. This module never sets limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

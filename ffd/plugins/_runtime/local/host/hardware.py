@@ -5,8 +5,6 @@ the GPUs (see the package `gpus`). The *order check* finds out whether CUDA numb
 does not, tasks get UUIDs in CUDA_VISIBLE_DEVICES.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ CPU and memory are capped by cgroup limits. GPUs, MIG slices and NUMA nodes come
 Devices that this process's CUDA_VISIBLE_DEVICES excludes are left out.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -7,8 +7,6 @@ In each pass, `ProcessScanner.scan` groups the processes by replica, and each re
 group.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@
 pass warns of replicas that use GPUs which were not assigned to them. Starting or ending a replica does no work here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

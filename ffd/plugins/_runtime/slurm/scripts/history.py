@@ -14,8 +14,6 @@ Here, the *controller* is Slurm's controller, a *listing* is the output of one c
 line from squeue or sacct.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

@@ -7,8 +7,6 @@ A later daemon continues at any step, from the attempt's `Record` and the files 
 The *wrapper* is one helper process that unpacks the code and reads the metrics of all jobs (see `shared_wrapper`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Copy the output files of an `sbatch` task's job to the task's log, with ffd's own notes in between."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -5,8 +5,6 @@ Each attempt is one Slurm job, which a `ScriptJob` submits and follows. The core
 such task. It then stays, because the core would take the attempts on a missing node for lost.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Coroutine, Sequence

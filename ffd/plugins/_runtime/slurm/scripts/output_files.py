@@ -1,7 +1,5 @@
 """Find the files to which Slurm writes a job's output, and read them while they grow."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

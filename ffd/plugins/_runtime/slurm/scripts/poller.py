@@ -7,8 +7,6 @@ Slurm keeps a cancelled job COMPLETING while it cannot kill one of its processes
 The attempt then ends without the job, `PATIENCE_S` after Slurm's own grace period (KillWait).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

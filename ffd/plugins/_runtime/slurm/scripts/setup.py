@@ -1,7 +1,5 @@
 """Prepare the arguments, the directory and the variables with which sbatch submits the script of an `sbatch` task."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from functools import cache

@@ -6,8 +6,6 @@ reads the files again, and the new metric values replace the earlier ones.
 `wrapper_client` starts this process, and sends it one JSON request per line on stdin.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

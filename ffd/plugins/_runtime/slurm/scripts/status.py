@@ -1,7 +1,5 @@
 """Ask squeue and sacct for the state of jobs. Both give one row for each job or array element."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

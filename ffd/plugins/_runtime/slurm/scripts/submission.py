@@ -9,8 +9,6 @@ sbatch outlives the daemon and prints to files, so any later daemon can read its
     is empty and unlocked       the job was not submitted if the file `stderr` says so; otherwise nobody knows
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

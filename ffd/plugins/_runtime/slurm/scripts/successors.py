@@ -4,8 +4,6 @@ ffd does not follow that job, because a script may also submit side jobs for whi
 with the first job. If the other job outlasts it, the task fails if a later task needs it, and otherwise gets a doubt.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Let the attempts of `sbatch` tasks take turns to submit, in launch order, and only while there is room for a job."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 The wrapper process unpacks the code snapshots and reads the metrics of `sbatch` tasks (see `shared_wrapper`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any
