@@ -1,6 +1,6 @@
 # The chart's values, with their defaults. Only `image` is required. See docs/how-to/helm.md.
 
-image: "" # The image that `./dev image` built, such as registry.example.com/ffd:0.12.0
+image: "" # The image that `./dev image` built, such as registry.example.com/ffd:0.13.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # Names of Secrets, for the daemon and the tasks. Each tenant's namespace needs a copy
 

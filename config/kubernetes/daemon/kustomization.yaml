@@ -8,4 +8,4 @@ resources: [daemon.yaml]
 configMapGenerator: # applying changed settings restarts the daemon
   - {name: ffd-settings, files: [ffd.toml]}
 images:
-  - {name: ffd, newName: registry.example.com/ffd, newTag: 0.12.0} # replace with your image, here and in ffd.toml
+  - {name: ffd, newName: registry.example.com/ffd, newTag: 0.13.0} # replace with your image, here and in ffd.toml

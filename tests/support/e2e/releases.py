@@ -24,6 +24,7 @@ RELEASES = {
     "0.9.0": "2557469",
     "0.10.0": "d8615f0",
     "0.11.0": "57aa26e",
+    "0.12.0": "4300700",
 }
 NEWEST = list(RELEASES)[-1]
 OLDEST_LIVE_UPGRADE = "0.11.0"  # The oldest release whose running tasks survive an upgrade. Older data still opens.
