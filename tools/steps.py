@@ -26,7 +26,7 @@ class Unavailable(Exception):
     """A tool or package that the build needs cannot be installed. ffd's own code is not at fault."""
 
 
-def cached(name: str, inputs: Iterable[Path | str], build: Callable[..., None], *arguments: Path | None) -> Path:
+def cached(name: str, inputs: Iterable[Path | str], build: Callable[..., None], *arguments: object) -> Path:
     """Return the directory of a build step. Call `build(directory, *arguments)` if it or an input has changed."""
     digest = hashlib.sha256(f"{CACHE} {inspect.getsource(build)}".encode())
     for value in inputs:

@@ -173,6 +173,11 @@ def test_a_stage_waits_only_for_earlier_ones(stages: list[Stage]) -> None:
         assert set(stage.after) <= {earlier.name for earlier in stages[:index]}
 
 
+def test_only_ci_compiles_without_optimization() -> None:
+    assert [stage.name for stage in plans.CI if "-O0" in stage.command] == ["wheel", "compiled"]
+    assert not [stage.name for stage in plans.full([]) if "-O0" in stage.command]
+
+
 def test_a_partial_run_has_only_the_builds_that_it_needs() -> None:
     assert [stage.name for stage in plans.select(plans.CI, ["compiled"])] == ["wheel", "compiled"]
     assert plans.KUEUE in plans.full([str(REPOSITORY / "tests/kubernetes")])

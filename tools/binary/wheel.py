@@ -8,12 +8,14 @@ An edit in `ffd/cli` thus repeats only the quick steps. `./dev wheel` runs this 
 `.compiled`, next to links to the tests, docs and benchmarks.
 """
 
+import argparse
 import base64
 import fcntl
 import hashlib
 import json
 import os
 import platform
+import re
 import shlex
 import shutil
 import sys
@@ -36,7 +38,9 @@ COMPILER_VARIABLES = ("CC", "CFLAGS", "LDFLAGS")
 
 
 def main() -> None:
-    directory = build_wheel(choose_toolchain())
+    parser = argparse.ArgumentParser(prog="./dev wheel", description="Build a wheel with the compiled core.")
+    parser.add_argument("-O0", dest="is_optimized", action="store_false", help="compile quickly, for tests only")
+    directory = build_wheel(choose_toolchain(), parser.parse_args().is_optimized)
     [wheel] = directory.glob("*.whl")
     with open(CACHE / "unpack.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -63,14 +67,15 @@ def choose_toolchain() -> Path | None:
         return None
 
 
-def build_wheel(toolchain: Path | None) -> Path:
+def build_wheel(toolchain: Path | None, is_optimized: bool = True) -> Path:
     """Return the directory of a wheel with the compiled core. Without a toolchain, build it for this Python."""
     if toolchain:
         compiler = [(toolchain / "stamp").read_text()]
     else:
         compiler = [sys.version, sysconfig.get_config_var("SOABI"), *platform.libc_ver()]
         compiler += [os.environ.get(name, "") for name in COMPILER_VARIABLES]
-    core = cached("core", [*compiler, *core_inputs()], compile_core, toolchain)
+    step = "core" if is_optimized else "unoptimized-core"
+    core = cached(step, [*compiler, step, *core_inputs()], compile_core, toolchain, is_optimized)
     plain = build_plain_wheel()
     return cached("wheel", [core / "stamp", plain / "stamp"], merge_wheels, plain, core)
 
@@ -98,7 +103,7 @@ def core_inputs() -> list[Path | str]:
 # ------------------------------------------------------------------------------------------------------------ steps
 
 
-def compile_core(directory: Path, toolchain: Path | None) -> None:
+def compile_core(directory: Path, toolchain: Path | None, is_optimized: bool) -> None:
     say("compiling takes several minutes")
     source = directory / "source"  # The build writes its output next to the sources.
     shutil.copytree(REPOSITORY / "ffd", source / "ffd", ignore=shutil.ignore_patterns("__pycache__"))
@@ -106,6 +111,9 @@ def compile_core(directory: Path, toolchain: Path | None) -> None:
     for name in (*BUILD_FILES, "constraints.txt"):
         shutil.copy(REPOSITORY / name, source / name)
     shutil.copy(HEADER, source)
+    if not is_optimized:  # CFLAGS would have no effect, because mypyc's own options follow them.
+        settings = source / "pyproject.toml"
+        settings.write_text(re.sub(r'(?m)^(opt_level|debug_level) = "\d"$', r'\1 = "0"', settings.read_text()))
     python, env = Path(sys.executable), os.environ | {"HATCH_BUILD_HOOK_ENABLE_MYPYC": "1"}
     if toolchain:
         python, gcc = toolchain / "env/bin/python", shlex.quote(tool(toolchain, "gcc"))

@@ -1,4 +1,4 @@
-"""The stages of `./dev test`, `.ci/run` and `./dev test-full`. CONTRIBUTING.md explains the markers."""
+"""The stages of `./dev test`, `.ci/run` and `./dev test-full`. contributing/testing.md explains the markers."""
 
 import os
 import sys
@@ -8,6 +8,7 @@ from shlex import quote, split
 from typing import Any
 
 from tools.stages.runner import Stage
+from tools.stages.tier_files import SERVER_FILES, SLOW_FILES
 from tools.steps import REPOSITORY, USER_CACHE
 
 
@@ -45,10 +46,11 @@ WORKERS_COUNT = (os.cpu_count() or 1) + 2  # Slow tests often wait for a timer.
 SLOW = f"./dev pytest -n {WORKERS_COUNT} {BY_FILE} --effort ci -m 'slow and not full and not server'"
 FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
 SERVERS = f"./dev test -q -n 3 {BY_FILE}"  # These tests mostly wait, and their data is too large for /dev/shm.
+CI_SERVERS = f"{SERVERS} -n 4 --effort ci -m 'server and not full'"
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
 
 PACKAGES = background("packages", ".ci/install-packages")  # It also fetches the package lists that the builds need.
-WHEEL = background("wheel", "./dev wheel")
+WHEEL = background("wheel", "./dev wheel -O0")
 IMAGE = background(
     "image", "./dev image", after=["packages"], provides={"FFD_IMAGE": str(REPOSITORY / "dist/ffd-image.tar")}
 )
@@ -72,14 +74,15 @@ CI = [
     PACKAGES,
     background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
     WHEEL,
+    background("collect", f"{BIN}/python -m tools.stages.tier_files", after=["packages"]),
     Stage("test", ["./dev", "test", "--all"], is_gate=True, always_runs=True),
-    pytest("slow", SLOW, after=["packages"]),
+    pytest("slow", SLOW, [f"@{SLOW_FILES}"], after=["packages", "collect"]),
     # These use the CPU while the server tests wait.
-    pytest("compiled", "nice ./dev test-compiled -n 0", CORE, after=["wheel"], in_background=True),
+    pytest("compiled", "nice ./dev test-compiled -O0 -n 0", CORE, after=["wheel"], in_background=True),
     background("docs", "nice ./dev docs"),
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
-    pytest("servers", f"{SERVERS} -n 4 --effort ci -m 'server and not full'", after=["downloads"]),
+    pytest("servers", CI_SERVERS, [f"@{SERVER_FILES}"], after=["downloads", "collect"]),
 ]
 
 # The build that the tests in each file or directory need.
