@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 
-# Search for these patterns in a relative path with "/" prepended. They are also valid for `grep -E`.
+# Search for these patterns in a relative path with "/" prepended.
 _NEVER_A_RESULT = r"/[.]|[.]tfevents[.]|([.](log|lock|pyc|egg-info)|/(__pycache__|logs|wandb))(/|$)"
-LOG_OR_CACHE = rf"{_NEVER_A_RESULT}|([.]out|/cache)(/|$)"
+_LOG_OR_CACHE = rf"{_NEVER_A_RESULT}|([.]out|/cache)(/|$)"
 
 
 def is_log_or_cache(relative_path: str) -> bool:
-    return re.search(LOG_OR_CACHE, f"/{relative_path}") is not None
+    return re.search(_LOG_OR_CACHE, f"/{relative_path}") is not None
 
 
 def may_be_result(relative_path: str) -> bool:

@@ -21,15 +21,12 @@ from __future__ import annotations
 
 import json
 import os
-import resource
 import shutil
 import signal
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from itertools import count
 from typing import TYPE_CHECKING, NoReturn
 
 from ffd._portable import report_lines
@@ -37,12 +34,21 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.masker import mask_outputs, secret_values
 from ffd._portable.non_finite import with_nulls
 from ffd._portable.process_tree import ProgramProcesses
-from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, LostInput, Record, TaskWarning
+from ffd._portable.report_lines import (
+    FAILURE_PREFIX,
+    RECORD_PREFIX,
+    Failure,
+    LostInput,
+    OldArtifact,
+    Record,
+    TaskWarning,
+)
 from ffd._runner.artifacts.failure_store import FailureStore, keep_stored
 from ffd._runner.checkpoint_watch import reporting_checkpoints
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.keepalive import sending_keepalives
 from ffd._runner.processes import wait_for_filters
+from ffd._runner.program import GROUP_SIGNALS, IGNORED_BY_PYTHON, START_HINT, exit_as, pop_plan, wait_for_child
 from ffd._runner.progress_watch import ProgressWatch
 from ffd._runner.replaced_link import follow_moved_link, save_replacement
 from ffd._runner.script_copies import add_unchanged_copies
@@ -52,6 +58,7 @@ from ffd.errors import FfdError
 from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
+    from ffd._runner.artifacts.in_place.steps import ArtifactSteps
     from ffd._runner.artifacts.leftovers import Leftovers
     from ffd._runner.artifacts.store import Artifact
     from ffd._runner.curves.launcher import MetricsReader
@@ -59,8 +66,6 @@ if TYPE_CHECKING:
     from ffd._runner.function_files import FunctionFiles
     from ffd._runner.kept.watch import CheckpointReporter
 
-# The program receives these signals too, because they are sent to the process group. It decides whether to exit.
-GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 MESSAGE_CHARS = 900  # a pod's outputs must fit in 4 KiB
 INLINE_OUTPUT_BYTES = 512  # containers that a cluster adds to the pod reduce the limit, so larger outputs are sent
 MAX_OUTPUT_BYTES = 16 << 20  # the end of $FFD_OUTPUT that is read; far above `limits.output_bytes`
@@ -73,7 +78,7 @@ class Stopped(BaseException):
 def main(command: Sequence[str]) -> NoReturn:
     """Set up and run the task's `command`, clean up, and exit with the program's status."""
     env = dict(os.environ)
-    plan = _pop_plan(env)
+    plan: Plan = pop_plan(env)
     output = env["FFD_OUTPUT"]
 
     # These stay None if SIGTERM or an error comes before they are created.
@@ -118,21 +123,6 @@ def _report_failure(error: StagingError | FfdError, output: str) -> None:
         append_records(output, records)
 
 
-def _pop_plan(env: dict[str, str]) -> Plan:
-    """Remove the plan, which is the runtime's instructions to the wrapper, from `env` and return it.
-
-    Its JSON is split across FFD_STAGING_0, FFD_STAGING_1 and so on.
-    """
-    parts = []
-    for number in count():
-        name = f"FFD_STAGING_{number}"
-        if name not in env:
-            break
-        parts.append(env.pop(name))
-    plan: Plan = json.loads("".join(parts))
-    return plan
-
-
 def _raise_stopped(number: int, frame: object) -> None:
     """Handle SIGTERM by raising `Stopped`. Ignore further SIGTERMs, so that they cannot interrupt the cleanup."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -169,19 +159,29 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     _verify_checkpoint(setup, when="after it was saved")
     checkpoint_reporter = _checkpoint_reporter(setup)
     redirections = metrics_reader.redirections if metrics_reader else []
-    run_program = partial(_run, setup, program, command, artifacts, failure_store, redirections)
+    in_place = _in_place_steps(setup)
 
     if "service" not in setup.plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
+    if in_place and not in_place.prepare():
+        _pass_on_outputs(setup, output, [], has_succeeded=False)
+        return 1
+    registers = in_place is not None and in_place.registers
+    run_program = partial(_run, setup, program, command, artifacts, registers, failure_store, redirections)
     with progress.watching(), reporting_checkpoints(setup) as report_after_stop:
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
 
+    if registers and was_stopped:
+        code = -signal.SIGTERM  # Even if the program exited with 0, its artifacts may be incomplete.
+    has_failed_to_register = code == 0 and in_place is not None and not in_place.finish()
+    if has_failed_to_register:
+        code = 1
     _collect_results(setup, output, metrics_reader, progress, has_succeeded=code == 0, was_stopped=was_stopped)
     if was_stopped:
         report_after_stop()
     if code != 0:
-        if artifacts and not was_stopped and _has_only_failed_to_register(output):
+        if artifacts and has_failed_to_register:
             _store_without_registering(setup, artifacts)
         return code
     _write_setup_warnings(setup, output)
@@ -229,9 +229,18 @@ def _find_leftovers(setup: Setup, artifacts: list[Artifact]) -> dict[str, Leftov
     """Return the files that other attempts left at each artifact's path, by name. Call this before the program runs."""
     if not artifacts:
         return {}
-    from ffd._runner.artifacts.leftovers import Leftovers
+    from ffd._runner.artifacts.leftovers import stored_leftovers
 
-    return {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
+    return {artifact.name: stored_leftovers(setup, artifact.path) for artifact in artifacts}
+
+
+def _in_place_steps(setup: Setup) -> ArtifactSteps | None:
+    """Return the steps that verify the inputs and register the artifacts that are not stored, if there are any."""
+    if "in_place" not in setup.plan:
+        return None
+    from ffd._runner.artifacts.in_place.steps import ArtifactSteps
+
+    return ArtifactSteps(setup.plan["in_place"], setup.env)
 
 
 def _store_and_register(setup: Setup, output: str, artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> None:
@@ -240,19 +249,17 @@ def _store_and_register(setup: Setup, output: str, artifacts: list[Artifact], le
     from ffd._runner.artifacts.store import store_artifacts
 
     records = store_artifacts(setup, artifacts)
-    for artifact in artifacts:
-        records = compare_runs(setup, artifact.name, leftovers[artifact.name], records)
-    records += _leftover_warnings(artifacts, leftovers)
+    checksums = {each.name: each.sha256 for each in records if isinstance(each, report_lines.Artifact)}
+    for name in leftovers:
+        if checksums.get(name):
+            is_untouched = OldArtifact(name) in records
+            records = [each for each in records if each != OldArtifact(name)]
+            records += compare_runs(
+                name, leftovers[name], setup.plan.get("work_digest", ""), checksums[name], is_untouched
+            )
+        records += leftovers[name].finish(name)
     with failing_as("cannot write $FFD_OUTPUT"):
         append_records(output, records)
-
-
-def _has_only_failed_to_register(output: str) -> bool:
-    """Return whether the program succeeded, but the shell wrapper could not register an artifact that is not stored."""
-    with failing_as("cannot read $FFD_OUTPUT"):
-        records, _ = report_lines.split_report(_read_end(output).encode())
-    errors = (record for record in records if isinstance(record, report_lines.ArtifactError))
-    return any(error.code in report_lines.ERRORS_AFTER_SUCCESS for error in errors)
 
 
 def _store_without_registering(setup: Setup, artifacts: list[Artifact]) -> None:
@@ -409,12 +416,14 @@ def _run(
     program: str,
     command: Sequence[str],
     artifacts: list[Artifact],
+    registers: bool,
     failure_store: FailureStore,
     redirections: Sequence[tuple[int, int, int]],
 ) -> tuple[int, bool]:
     """Run the program once. Return its exit code, and whether it was asked to stop.
 
-    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`.
+    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`. `registers` says
+    whether the program has artifacts besides the stored `artifacts`.
 
     Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
     stopped program that outlasts its grace period.
@@ -431,8 +440,8 @@ def _run(
 
     with failure_store.watching(processes, artifacts):
         code = _wait_for_program(pid, processes, signals)
-    will_store_artifacts = bool(artifacts) and code == 0 and not signals.was_stopped
-    wait_for_filters(will_store_artifacts)  # Commands such as `tee` may still be writing the program's output.
+    has_artifacts = (registers or bool(artifacts)) and code == 0 and not signals.was_stopped
+    wait_for_filters(has_artifacts)  # Commands such as `tee` may still be writing the program's output.
 
     # From now on, a first SIGTERM interrupts the wrapper. A second one, which a pod gets from the kubelet, must not:
     # the stopped program's checkpoint and results still have to be saved.
@@ -466,9 +475,8 @@ def _wait_for_program(pid: int, processes: ProgramProcesses, signals: _SignalHan
 
     If the task is being stopped, also wait for its other `processes`, which may still be saving a checkpoint.
     """
-    status = _wait_for_child(pid)
+    code = wait_for_child(pid)
     signals.pid = None  # The PID can now be reused, so it must get no more signals.
-    code = os.waitstatus_to_exitcode(status)
     signals.has_exited_before_stop = not signals.was_stopped and not processes.has_stop_file()
 
     if signals.forwards_signals:  # The wrapper forwards SIGTERM only to `pid`, so the others still need it.
@@ -483,33 +491,9 @@ def _spawn(
 ) -> int:
     """Start `command` with the executable at the path `program`. Return its PID, or raise `StagingError`."""
     try:
-        ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
-        return os.posix_spawn(program, list(command), env, file_actions=redirections, setsigdef=ignored_by_python)
+        return os.posix_spawn(program, list(command), env, file_actions=redirections, setsigdef=IGNORED_BY_PYTHON)
     except OSError as error:
-        hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
-        raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
-
-
-def _wait_for_child(pid: int) -> int:
-    """Wait for the child process `pid` to exit, and return its wait status.
-
-    Reap other children too: in a GPU task, the program's orphaned processes can become children of the wrapper.
-    """
-    while True:
-        child, status = os.wait()
-        if child == pid:
-            return status
-
-
-def exit_as(code: int) -> NoReturn:
-    """Exit with `code`. If it is -N, end this process with signal N instead."""
-    sys.stderr.flush()
-    if code < 0:
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
-        if -code != signal.SIGKILL:
-            signal.signal(-code, signal.SIG_DFL)
-        os.kill(os.getpid(), -code)
-    os._exit(code)
+        raise StagingError(f"cannot start {command[0]}: {error.strerror}; {START_HINT}") from None
 
 
 # ------------------------------------------------------------------------------------------------------------ outputs
@@ -526,16 +510,6 @@ def _pass_on_outputs(setup: Setup, output: str, records: list[Record], has_succe
             _append_lines(output, fit_outputs(setup, content, has_succeeded))
         append_records(output, records)
     return content
-
-
-def _leftover_warnings(artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> list[Record]:
-    """Return a warning for each artifact that contains files from another attempt."""
-    warnings: list[Record] = []
-    for artifact in artifacts:
-        owner = leftovers[artifact.name].finish()  # the attempt whose files are still there, or ""
-        if owner:
-            warnings.append(TaskWarning(artifact.name, "left", artifact.path, owner))
-    return warnings
 
 
 def _has_artifact_in(directory: str, content: str) -> bool:

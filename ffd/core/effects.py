@@ -207,9 +207,6 @@ class ArtifactDirectory(msgspec.Struct, frozen=True, gc=False):
     mentions: tuple[str, ...] = ()
     versions: str = ""
 
-    def arguments(self) -> list[str]:
-        return [self.key, self.work, self.opening, self.mode, self.versions, *self.mentions]
-
 
 class Launch(Effect, frozen=True, gc=False):
     """A request to start all replicas of an attempt.

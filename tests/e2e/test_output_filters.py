@@ -10,7 +10,6 @@ from support.e2e.staging import daemon, submit_directory, succeed  # noqa: F401
 from support.scripts import PYTHON
 
 from ffd._runner import processes
-from ffd.plugins._runtime.shell_wrapper.output_filters import FILTERS
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
@@ -35,15 +34,12 @@ def test_filter_of_another_rank_is_awaited(daemon, store):  # noqa: F811
     assert run["a"].outputs["out"]["size"] == 2 * len(FIVE)
 
 
-WAITERS = {
-    "shell": ("/bin/sh", "-c", f'{FILTERS}bash -c "$0"; await_filters'),
-    "python": (
-        sys.executable,
-        "-c",
-        "import subprocess, sys; from ffd._runner.processes import wait_for_filters as wait; "
-        "subprocess.run(['bash', '-c', sys.argv[1]]); wait(True)",
-    ),
-}
+WAITER = (
+    sys.executable,
+    "-c",
+    "import subprocess, sys; from ffd._runner.processes import wait_for_filters as wait; "
+    "subprocess.run(['bash', '-c', sys.argv[1]]); wait(True)",
+)
 
 
 # On a busy machine, a forked job may not run until after the script has exited. This one connects its pipe late.
@@ -64,23 +60,20 @@ if os.fork() == 0:
 """
 
 
-@pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("waiter", WAITERS)
-def test_filter_that_has_not_connected_its_pipe_yet_is_awaited(tmp_path, waiter):
+def test_filter_that_has_not_connected_its_pipe_yet_is_awaited(tmp_path):
     (tmp_path / "late.py").write_text(LATE_FILTER)
-    command = (*WAITERS[waiter], f"{PYTHON} -S late.py >out")
+    command = (*WAITER, f"{PYTHON} -S late.py >out")
     subprocess.run(command, stdin=subprocess.DEVNULL, process_group=0, cwd=tmp_path, check=True)
     assert (tmp_path / "out").read_text() == "complete"
 
 
 @pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("waiter", WAITERS)
 @pytest.mark.parametrize(
     ("script", "gives_up"), [("sleep 1000 &", False), ("while :; do :; done &", False), ("sleep 1000 | cat &", True)]
 )
-def test_endless_background_job_gets_no_extra_time(tmp_path, waiter, script, gives_up):
+def test_endless_background_job_gets_no_extra_time(tmp_path, script, gives_up):
     with (tmp_path / "log").open("w") as log:
-        command = (*WAITERS[waiter], script)
+        command = (*WAITER, script)
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0, cwd=tmp_path
         ) as process:

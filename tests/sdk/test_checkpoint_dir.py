@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ffd._portable.checkpoint_dir import CheckpointLink, can_link
-from ffd._runner.artifacts.leftovers import Leftovers
+from ffd._runner.artifacts.leftovers import stored_leftovers
 from ffd._runner.s3.copier import files_in
 from ffd.errors import Refusal
 
@@ -115,5 +115,5 @@ def test_pod_keeps_no_records_in_its_checkpoint_directory(tmp_path: Path) -> Non
     link = new_attempt(tmp_path, "1")
     link.create(link.recover(), "1")
     env = {"FFD_RANK": "0", "FFD_CHECKPOINT_DIR": link.directory}
-    Leftovers(SimpleNamespace(rank=0, env=env, plan={"ranks": 1, "shared": [link.directory]}), f"{link.path}/b")
+    stored_leftovers(SimpleNamespace(rank=0, env=env, plan={"ranks": 1, "shared": [link.directory]}), f"{link.path}/b")
     assert contents(link) == FILES

@@ -1,6 +1,17 @@
-"""Store a task's artifacts.
+"""Store a task's artifacts, or register them where the task wrote them (`in_place`).
 
 Start with `store`, which runs after a success, and `failure_store`. For a gang, continue with `gang_exchange`.
+`leftovers`, `earlier_runs` and `earlier_files` handle other attempts' files at the path of either kind of artifact.
 """
 
+from __future__ import annotations
+
 ARTIFACT = "FFD_ARTIFACT_"  # starts the variable with an artifact's path
+
+
+def expand_path(parts: list[str], env: dict[str, str]) -> str:
+    """Join a path that is split at its variables, as in `["", "HOME", "/m"]`. Raise KeyError if one has no value."""
+    for variable in parts[1::2]:
+        if not env.get(variable):
+            raise KeyError(variable)
+    return "".join(env[part] if index % 2 else part for index, part in enumerate(parts))

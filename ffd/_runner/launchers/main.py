@@ -34,8 +34,9 @@ from ffd._runner.launchers.options import Options
 from ffd._runner.launchers.ray import Ray
 from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_leader
 from ffd._runner.launchers.replica import LauncherError, Replica, first_of, forever, start_process
+from ffd._runner.program import GROUP_SIGNALS, exit_as
 from ffd._runner.sidecar.environment import restore_environment
-from ffd._runner.wrapper import GROUP_SIGNALS, MESSAGE_CHARS, append_records, exit_as
+from ffd._runner.wrapper import MESSAGE_CHARS, append_records
 from ffd.errors import FfdError
 from ffd.sdk.task_api.lines import notice
 

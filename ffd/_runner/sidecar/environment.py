@@ -1,12 +1,11 @@
-"""Undo the changes that starting the sidecar's interpreter makes to the environment, before a program inherits it."""
+"""Undo the changes that starting ffd's own interpreter makes to the environment, before a program inherits it."""
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 
-# The interpreter's launcher renames LD_PRELOAD and LD_AUDIT with this prefix, because their libraries need the image's
-# libc.
+# In a pod, the interpreter's launcher renames LD_PRELOAD and LD_AUDIT with this prefix, because their libraries need
+# the image's libc.
 HIDDEN = "FFD_HIDDEN_"
 WATCHING_RANK = "_FFD_WATCH"  # the rank whose relay warns of checkpoints that are deleted with the pod
 
@@ -14,8 +13,11 @@ WATCHING_RANK = "_FFD_WATCH"  # the rank whose relay warns of checkpoints that a
 def restore_environment() -> None:
     for name in [name for name in os.environ if name.startswith(HIDDEN)]:
         os.environ[name.removeprefix(HIDDEN)] = os.environ.pop(name)
-    with suppress(OSError), open("/proc/self/environ", "rb") as file:  # Python sets LC_CTYPE if the locale is missing.
-        original = dict(variable.partition(b"=")[::2] for variable in file.read().split(b"\0"))
-        os.environ.pop("LC_CTYPE", None)
-        if b"LC_CTYPE" in original:
-            os.environb[b"LC_CTYPE"] = original[b"LC_CTYPE"]
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            original = dict(variable.partition(b"=")[::2] for variable in file.read().split(b"\0"))
+    except OSError:
+        return
+    os.environ.pop("LC_CTYPE", None)  # Python sets it if the locale is missing.
+    if b"LC_CTYPE" in original:
+        os.environb[b"LC_CTYPE"] = original[b"LC_CTYPE"]

@@ -1,6 +1,7 @@
 """Run a replica's command in its `image`, through Apptainer. All paths are the same inside as on the host.
 
-    mask_secrets ── apptainer exec IMAGE ── task wrapper ── shell wrapper ── program
+    mask_secrets ── apptainer exec IMAGE ── task wrapper ── program
+    mask_secrets ── artifact wrapper ── apptainer exec IMAGE ── program      so that the image needs no Python
 
 The task's variables override the image's, which override the inherited ones. Only the container knows the image's
 values, so `PATH: /opt/bin:$PATH` is completed by a shell inside, which then becomes the command:
@@ -27,6 +28,7 @@ from ffd.plugins._runtime.local.visible_gpus import AMD_VARIABLE, VARIABLE
 
 IMAGE_VALUE = f"<{secrets.token_hex(16)}>"  # Stands for the image's own value of a variable.
 PYTHON = "python3"
+CALLING_PYTHON = "/proc/$PPID/exe"  # In a shell that the SDK starts, the task's interpreter, whatever its name.
 SHELL_COMMAND = (
     "/bin/sh",
     "-c",
@@ -52,7 +54,7 @@ class Container:
         self._program, self._path = images.find_program(), images.path(launch.image)
         if not os.path.exists(self._path):
             raise ImageMissing(f"the image {self._path} does not exist on this node; keep it on a shared file system")
-        self._inherited = {name: value for name, value in inherited.items() if name not in HOST_SOFTWARE}
+        self.inherited = {name: value for name, value in inherited.items() if name not in HOST_SOFTWARE}
         self.identity = f"{self._path} {images.identity(launch.image)}"
 
     def wrap(
@@ -61,7 +63,7 @@ class Container:
         """Return the command and the variables for the host. `paths` are ffd's own files that the replica needs."""
         launch, address = self._launch, variables.get("FFD_ADDRESS", "")
         socket_dir = os.path.dirname(address.removeprefix("unix:")) if address.startswith("unix:") else ""
-        paths = [*paths, cwd, launch.base_dir, socket_dir, launch.checkpoint_path, self._inherited.get("TMPDIR", "")]
+        paths = [*paths, cwd, launch.base_dir, socket_dir, launch.checkpoint_path, self.inherited.get("TMPDIR", "")]
         paths += (*launch.kept_dirs, _awaited_directory(launch))
         start = [self._program, "--silent", "exec", "--no-eval"]
         paths += (*launch.scratch_dirs, *(volume.mount for volume in launch.volumes))
@@ -73,7 +75,7 @@ class Container:
         own = self._settings | {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
         # The home directory is mounted, but its Python packages were built for the host.
         script, inside = _completing_script({"PYTHONNOUSERSITE": "1", **variables}, "PYTHONPATH" not in launch.env)
-        env = {**self._inherited, **own, CONTAINER: json.dumps({"start": start, "image": self._path, "env": own})}
+        env = {**self.inherited, **own, CONTAINER: json.dumps({"start": start, "image": self._path, "env": own})}
         env |= {name: value for name, value in inside.items() if name.startswith(("FFD_", "CUDA_", *launch.secrets))}
         prefix = override_prefix(env[CONTAINER])
         env |= {prefix + name: value for name, value in inside.items() if not name.startswith("FFD_STAGING_")}

@@ -133,13 +133,12 @@ def pod_of(
     volumes, mounts = volumes_and_mounts(settings, launch)
     link = "" if checkpoint_path(settings, launch) else checkpoint_link.path_to_link(launch)
     launch, files = checkpoint_link.split_files(launch, link)
-    command = container_command(settings, launch, checkpoint_link.link_script(launch, link, files))
-    wrapper_env: dict[str, str] = {}
+    command, wrapper_env = container_command(settings, launch, checkpoint_link.link_script(launch, link, files))
     if launch.staging:
         extra = {"checkpoint": link, "files": files, "original_checkpoint": ORIGINAL_CHECKPOINT}
         command, wrapper_env = staged_command(settings, launch, command, python or PythonSettings(), extra)
     elif checkpoint_storage.is_deleted_with_pod(settings, launch):
-        wrapper_env = {WATCHING_RANK: str(launch.lead_rank)}
+        wrapper_env[WATCHING_RANK] = str(launch.lead_rank)
     container = {
         "name": CONTAINER,
         "image": image,

@@ -20,7 +20,7 @@ ffd_consider() {
   [ "$ffd_age" -le "${ffd_oldest:-$ffd_age}" ] || return
   grep -q -e FFD_EXEC_ID -e 'from ffd._runner.wrapper import' -e 'FFD_ARTIFACT_%s=' -e 'PYTHONPATH.*/ffd/sdk' \
     -e 'from ffd._runner.sidecar' -e 'from ffd._runner.curves' -e 'from ffd._runner.sampling' \
-    -e '"launcher": "ray"' "$1/cmdline"
+    -e 'from ffd._runner.artifacts' -e '"launcher": "ray"' "$1/cmdline"
   [ $? != 1 ] || ffd_program=$1 ffd_oldest=$ffd_age
 }
 

@@ -1,1 +1,0 @@
-"""The shell script that verifies and registers artifacts on shared storage."""

@@ -1,0 +1,127 @@
+"""The artifact wrapper continues from the records that the shell wrapper of 0.12.0 left.
+
+Each seed is a history of attempts at one path. It runs once with 0.12.0 alone, and once with an upgrade at a random
+point. Both must report the same, and leave the same files.
+"""
+
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from support.conformance.artifact_wrapper import wrapped
+from support.conformance.runtime_worlds import A, launch_of
+from support.e2e.releases import unpack_release
+
+from ffd._portable.report_lines import split_report
+from ffd.core.effects import ArtifactDirectory
+
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
+
+OLD_COMMAND = """
+import json, sys
+from ffd.core.effects import ArtifactDirectory
+from ffd.plugins._runtime.shell_wrapper.artifacts import WrapperOptions, wrap_with_artifacts
+for line in sys.stdin:
+    script, directories, fields = json.loads(line)
+    directories = {name: ArtifactDirectory(*each) for name, each in directories.items()}
+    options = WrapperOptions(directories=directories, **fields)
+    print(json.dumps(wrap_with_artifacts(["/bin/sh", "-c", script], {"out": "out"}, 0, options=options)), flush=True)
+"""
+# Each script removes a file before it writes it, because 0.12.0 could see an emptied file only on the local runtime.
+DIRECTORY_SCRIPTS = (
+    'mkdir -p out/sub; for f in a b \'sub/c d\'; do rm -f "out/$f"; echo $TEXT > "out/$f"; done',
+    "mkdir -p out; rm -f out/a; echo $TEXT > out/a",
+    "mkdir -p out; echo $TEXT >> out/rows",
+    "mkdir -p out; rm -f out/part-$FFD_ITEM; echo $TEXT > out/part-$FFD_ITEM",
+    "mkdir -p out",
+)
+FILE_SCRIPTS = ("rm -f out; echo $TEXT > out", "echo $TEXT >> out", "[ -e out ] || echo $TEXT > out")
+
+
+class Attempt(NamedTuple):
+    script: str
+    work: str
+    directories: dict[str, list[str]]
+    sharing_group: str
+    env: dict[str, str]
+
+
+def draw_history(seed: int) -> list[Attempt]:
+    choice = random.Random(seed).choice
+    scripts, items_count, moves = choice(
+        [
+            (DIRECTORY_SCRIPTS, 1, True),
+            (DIRECTORY_SCRIPTS, 1, False),
+            (DIRECTORY_SCRIPTS, 2, True),
+            (FILE_SCRIPTS, 1, False),
+        ]
+    )
+    attempts = []
+    for run in range(1, 5):
+        work = choice(["command1.inputs1", "command1.inputs1", "command1.inputs2", "command2.inputs1"])
+        directories = {"out": ["key", work, f"{run}.1", "alone" if items_count == 1 else "shared"]} if moves else {}
+        for item in range(items_count):
+            for number, code in enumerate(choice([[0], [0], [1, 0], [1]]), 1):
+                env = {"FFD_RUN": f"w.{run}", "FFD_WORKFLOW": str(run), "FFD_TASK": "t", "FFD_ITEM": str(item)}
+                env |= {"FFD_ATTEMPT": str(number), "FFD_RANK": "0", "TEXT": f"{work}-{item}"}
+                group = "g" if items_count > 1 else ""
+                attempts.append(
+                    Attempt(f"sleep 0.01; {choice(scripts)}; sleep 0.01; exit {code}", work, directories, group, env)
+                )
+    return attempts
+
+
+@pytest.fixture(scope="module")
+def old_release(tmp_path_factory: pytest.TempPathFactory):
+    source = unpack_release("0.12.0", tmp_path_factory.mktemp("release") / "source")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", OLD_COMMAND], cwd=source, text=True, **pipes) as process:
+        yield process
+
+
+def replay(directory: Path, attempts: list[Attempt], old_count: int, old_release: subprocess.Popen) -> list[object]:
+    """Return what each attempt reported, and the files after it. The first `old_count` run under 0.12.0."""
+    directory.mkdir()
+    output, results = directory / "output", []
+    for index, attempt in enumerate(attempts):
+        fields = {"work_digest": attempt.work, "sharing_group": attempt.sharing_group}
+        if index < old_count:
+            request = [attempt.script, attempt.directories, {"records": f"{directory}/records", **fields}]
+            print(json.dumps(request), file=old_release.stdin, flush=True)
+            command, variables = json.loads(old_release.stdout.readline()), {}
+        else:
+            directories = {name: ArtifactDirectory(*each) for name, each in attempt.directories.items()}
+            launch = launch_of(A, env={"FFD_ARTIFACT_out": "out"}, artifact_directories=directories, **fields)
+            command, variables = wrapped(directory, ["/bin/sh", "-c", attempt.script], launch)
+        output.write_text("")
+        env = {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(output), **attempt.env, **variables}
+        code = subprocess.run(command, cwd=directory, env=env, check=False).returncode
+        records, _ = split_report(output.read_bytes().replace(os.fsencode(directory), b""))
+        paths = (path for top in ("out", ".ffd") for path in (directory / top).rglob("*"))
+        files = sorted(re.sub(r"(w\.\d)-\w+", r"\1", str(path.relative_to(directory))) for path in paths)
+        results.append((code, summary(records, code), files))
+        time.sleep(0.01)  # File times advance in steps.
+    return results
+
+
+def summary(records: list, code: int) -> list[str]:
+    """Return a failure's reason, or a success's records. A warning about earlier files may name any of them."""
+    if code != 0:
+        return [record.code for record in records if hasattr(record, "code") and not hasattr(record, "detail")]
+    return sorted(re.sub(r"(\+earlier) .*", r"\1", record.line()) for record in records)
+
+
+@pytest.mark.ci_cases(4)
+@pytest.mark.parametrize("seed", range(60))
+def test_an_upgrade_changes_no_result(tmp_path: Path, old_release: subprocess.Popen, seed: int) -> None:
+    attempts = draw_history(seed)
+    old_count = random.Random(-seed).randrange(len(attempts))
+    expected = replay(tmp_path / "old", attempts, len(attempts), old_release)
+    assert replay(tmp_path / "new", attempts, old_count, old_release) == expected
