@@ -37,7 +37,7 @@ PRECOMPILED = re.compile(
     r"|_portable/address_order|_portable/masker|_portable/non_finite|_portable/report_lines"
     r"|_portable/progress_bars|_portable/tcp|_portable/work_queue"
     r"|_runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
-    r"|_runner/artifacts/(failure_store|earlier_\w+|leftovers|missing|in_place/(?!plan|run_dirs).*)"
+    r"|_runner/artifacts/(failure_store|earlier_\w+|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
     r"|_portable/(checksums|logs_and_caches)"
     r"|_runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
     r"|sdk/(call|context|errors|pinning|retry|target|task|values|task_api/(files|lines|masking|session|stop))"
