@@ -283,13 +283,6 @@ class Engine(Protocol):
         """Return the runtime, to connect to a replica's port. Raise `Refusal` (`unsupported`) if it cannot."""
         ...
 
-    async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
-
-        Such results must not be reused. See `daemon.backend.stale_artifacts` for the format of the result.
-        """
-        ...
-
     async def resolve(
         self, text: str, *projects: str, user: str = "", to_change: bool = False, in_one_project: bool = False
     ) -> int:

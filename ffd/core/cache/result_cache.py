@@ -11,7 +11,7 @@ Two indexes find a result without its key. A *series* is the results of one task
 """
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -21,7 +21,6 @@ from ffd.core.limits import Limits
 from ffd.core.model import Origin, Result
 from ffd.core.quota.teams import TeamUsage
 
-WILDCARD_PATH = "/"  # matches every artifact path; used when there are too many stale artifacts to list
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -43,17 +42,6 @@ class _StoredRow(msgspec.Struct, array_like=True, gc=False):
 
 decode_row = msgspec.msgpack.Decoder(_StoredRow).decode
 decode_result = msgspec.msgpack.Decoder(Result).decode
-
-
-def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tuple[Result, list[str]]]:
-    """Find the cached results of the named `tasks` that may have file artifacts. Yield (result, artifact paths).
-
-    `rows` holds the encoded results. Every file artifact has a `size` key, so a row that does not contain that word is
-    skipped without being decoded.
-    """
-    for row in rows:
-        if b"size" in row and (result := decode_result(decode_row(row).result)).origin.task in tasks:
-            yield result, artifact_paths(result.outputs)
 
 
 def artifact_paths(outputs: dict[str, Any]) -> list[str]:

@@ -68,7 +68,6 @@ from ffd.daemon.backend.live_use import with_obstacles, with_use
 from ffd.daemon.backend.removal import RemovalReport
 from ffd.daemon.backend.snapshot_changes import SnapshotChanges
 from ffd.daemon.backend.snapshots import read_snapshot
-from ffd.daemon.backend.stale_artifacts import lost_artifacts
 from ffd.daemon.backend.sweep_requests import SweepRequests
 from ffd.daemon.backend.task_calls import TaskCalls
 from ffd.daemon.backend.tenant_reads import TenantReads
@@ -255,10 +254,6 @@ class DaemonEngine(TaskCalls, TenantReads):
 
     def port_forward_runtime(self) -> SupportsPortForward:
         return self.require_leader().runtime_calls.port_forward_runtime()
-
-    async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
-        rows = [row for _, row in self.require_leader().state.result_cache]
-        return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
         term = self.require_leader()
