@@ -101,5 +101,5 @@ class RestartReporter:
             "previous_line": self._previous_line,
             "problem": restart.problem,
             "is_complete": str(int(self._state()[1])),
-            "masks_secrets": "1",
+            "masks_secrets": "1",  # A daemon of 0.12.0 otherwise omits the error of a role with secrets.
         }

@@ -24,7 +24,7 @@ class ScheduleCalls:
     """
 
     _connection: Connection
-    _require_supported: Callable[..., Awaitable[None]]
+    _require_supported: Callable[[], Awaitable[None]]
     _submit_request: Callable[[Submission], SubmitRequest]
 
     async def set_schedule(
@@ -35,7 +35,7 @@ class ScheduleCalls:
         Replacing another user's schedule needs `force`.
         """
         if timetable.on:
-            await self._require_supported((0, 12))
+            await self._require_supported()
         request = pb.SetScheduleRequest(
             name=name, timetable=to_proto(timetable), submission=self._submit_request(submission), force=force
         )

@@ -1,13 +1,10 @@
 """The `Client` methods for stored secrets."""
 
 import builtins
+from collections.abc import Awaitable, Callable
 
-from ffd._portable.versions import is_older
 from ffd.client.connection import Connection
-from ffd.errors import Refusal
 from ffd.proto.ffd.v1 import secrets_pb2 as pb
-from ffd.proto.ffd.v1.cluster_grpc import ClusterStub
-from ffd.proto.ffd.v1.cluster_pb2 import StatusRequest
 from ffd.proto.ffd.v1.secrets_grpc import SecretsStub
 from ffd.protocol.codec import from_proto
 from ffd.protocol.secret_shapes import KeyRotation, SecretPage
@@ -18,6 +15,7 @@ class SecretCalls:
 
     _connection: Connection
     _project: str
+    _require_supported: Callable[[], Awaitable[None]]
 
     async def set_secret(
         self, name: str, value: str, *, project: str = "", mine: bool = False, force: bool = False
@@ -28,7 +26,7 @@ class SecretCalls:
         raises `Refusal` (`conflict`), unless `force` is set.
         """
         if mine:
-            await self._require_personal_secrets()
+            await self._require_supported()
         request = pb.SetSecretRequest(project=project or self._project, name=name, value=value, mine=mine, force=force)
         return from_proto(SecretPage, await self._connection.call(SecretsStub, "Set", request))
 
@@ -40,7 +38,7 @@ class SecretCalls:
         `mine` and `force` are as for `set_secret`. An admin of the project can delete the personal secret of `user`.
         """
         if mine or user:
-            await self._require_personal_secrets()
+            await self._require_supported()
         request = pb.SecretRequest(project=project or self._project, name=name, mine=mine, user=user, force=force)
         return from_proto(SecretPage, await self._connection.call(SecretsStub, "Remove", request))
 
@@ -50,7 +48,7 @@ class SecretCalls:
         Only admins of a project see other users' personal secrets. With `mine`, list only your own.
         """
         if mine:
-            await self._require_personal_secrets()
+            await self._require_supported()
         request = pb.ListSecretsRequest(project=project, mine=mine)
         pages: builtins.list[SecretPage] = []
         while True:
@@ -66,10 +64,3 @@ class SecretCalls:
         If ffd generated the key file, it adds a new key first.
         """
         return from_proto(KeyRotation, await self._connection.call(SecretsStub, "Rotate", pb.RotateKeyRequest()))
-
-    async def _require_personal_secrets(self) -> None:
-        """Refuse a daemon before 0.12.0, which would act on the project's secret in place of a personal one."""
-        version = (await self._connection.call(ClusterStub, "Status", StatusRequest())).version
-        if is_older(version, (0, 12)):
-            message = f"personal secrets need a daemon of version 0.12.0 or newer, but this one is {version}"
-            raise Refusal(message, code="unsupported", hint="upgrade the daemon")

@@ -17,7 +17,7 @@ class TenantCalls:
     """A mixin that provides the tenant, quota and fair share methods of `Client`."""
 
     _connection: Connection
-    _require_supported: Callable[..., Awaitable[None]]
+    _require_supported: Callable[[], Awaitable[None]]
 
     async def tenants(self) -> builtins.list[TenantPage]:
         """List the tenants that you can see, sorted by path.

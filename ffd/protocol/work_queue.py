@@ -49,11 +49,11 @@ class TakenValue(msgspec.Struct, frozen=True):
         stop_reason: Why the attempt should stop, or "".
         interrupted: The position during which the item's previous attempt ended, or -1.
         error: Why the attempt cannot succeed, or "".
-        revision: The daemon always sets this to 1, because the tasks of 0.11.0 refuse a lower value.
+        revision: Always 1. The tasks of 0.12.0 ignore the value, but refuse an HTTP response without this key.
     """
 
     position: int = -1
     stop_reason: str = ""
     interrupted: int = -1
     error: str = ""
-    revision: int = 0
+    revision: int = 1

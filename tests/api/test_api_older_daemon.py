@@ -25,11 +25,11 @@ async def test_an_unknown_method_asks_for_an_upgrade(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.anyio
-async def test_options_that_a_daemon_before_0_11_may_ignore_are_refused(tmp_path: Path) -> None:
+async def test_options_that_a_daemon_before_0_12_may_ignore_are_refused(tmp_path: Path) -> None:
     source = b"tasks: {t: {run: echo}}"
     async with served(tmp_path) as daemon, daemon.client() as client:
         daemon.engine.add("w", state="succeeded")
-        daemon.engine.page = replace(daemon.engine.page, version="0.10.0")
+        daemon.engine.page = replace(daemon.engine.page, version="0.11.0")
         calls = (
             lambda: client.submit(source, after="w"),
             lambda: client.submit_one(Submission(from_run="w")),
@@ -47,7 +47,7 @@ async def test_options_that_a_daemon_before_0_11_may_ignore_are_refused(tmp_path
             lambda: review_trial(client, Submission(source=source), "30m"),
         )
         for call in calls:
-            with pytest.raises(Refusal, match=r"needs a daemon of version 0\.11\.0 or newer, but this one is 0\.10\.0"):
+            with pytest.raises(Refusal, match=r"needs a daemon of version 0\.12\.0 or newer, but this one is 0\.11\.0"):
                 await call()
         assert not daemon.engine.commands
         assert len(await client.list()) == 1
@@ -64,7 +64,7 @@ async def test_a_personal_secret_is_not_sent_to_a_daemon_that_would_share_it(tmp
             lambda: client.secrets(mine=True),
         )
         for call in calls:
-            with pytest.raises(Refusal, match=r"need a daemon of version 0\.12\.0 or newer"):
+            with pytest.raises(Refusal, match=r"needs a daemon of version 0\.12\.0 or newer"):
                 await call()
 
 

@@ -356,7 +356,7 @@ async def test_an_older_daemon_is_refused(shared, monkeypatch):
     monkeypatch.setattr(Client, "status", old_status)
     result = await run("diff", POLICY)
     assert result.exit_code == exit_codes.REFUSED
-    assert "needs a daemon of version 0.11.0" in result.stderr
+    assert "needs a daemon of version 0.12.0" in result.stderr
 
 
 async def test_a_refused_request_says_how_to_finish(shared, monkeypatch):

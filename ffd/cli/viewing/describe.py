@@ -22,7 +22,6 @@ from ffd.display import details, document, formatting, terminal
 from ffd.display.results import final_output_lines, result_lines
 from ffd.display.run_files import files_text
 from ffd.display.time_split import failures_text, goodput_text
-from ffd.errors import Refusal
 from ffd.host.config.limits import PAGE_COUNT
 from ffd.protocol.ranking.objective import find_objective
 from ffd.protocol.ranking.trials import Ranking, rank
@@ -183,12 +182,7 @@ async def _download_lines(client: Client, page: WorkflowPage) -> list[str]:
 
 async def _last_events(client: Client, workflow: str) -> list[EventPage]:
     """Fetch a workflow's most recent events, in the daemon's own format, which `-o json` prints."""
-    try:
-        page = await client.story(workflow, token=LAST_EVENTS, limit=EVENTS_FETCHED)
-    except Refusal as error:
-        if error.field != "token":
-            raise
-        return []  # A daemon before 0.12.0 can only read from the start.
+    page = await client.story(workflow, token=LAST_EVENTS, limit=EVENTS_FETCHED)
     return [event for event in page.events if event.kind not in INTERNAL][-EVENTS_SHOWN:]
 
 

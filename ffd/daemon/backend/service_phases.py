@@ -24,7 +24,6 @@ from ffd.core.causes.program_error import SEARCHED_BYTES, error_line, excerpt
 from ffd.core.handlers.faults.service_failures import silence_text
 from ffd.core.model import AttemptId
 from ffd.core.reports import ServiceLost, ServiceRestarted
-from ffd.core.roles import role_task
 from ffd.core.scheduler.pending_item import label
 from ffd.core.spec import Task
 from ffd.core.text import exit_status_text
@@ -53,7 +52,6 @@ class Restart(msgspec.Struct, frozen=True):
     previous_line: str = ""  # that of the restart before
     problem: str = ""  # why the last probe failed, if the wrapper has killed the program for that
     is_complete: bool = True  # see `ServiceRestarts`
-    masks_secrets: bool = False  # whether the log is free of the task's secrets, as in all pods since 0.12.0
 
 
 async def answer_phase(
@@ -107,9 +105,6 @@ async def _record_restart(
         await record(f"it {silence_text(spec, rank, restart.problem) or restart.problem}")
         return
     status = exit_status_text(restart.code, max(-restart.code, 0))
-    if role_task(spec, spec.gang.role_of(rank)).secrets and not restart.masks_secrets:
-        await record(status)
-        return
 
     output = await _output_of_run(deps, attempt, rank, restart)
     if output is None:

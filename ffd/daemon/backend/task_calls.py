@@ -12,7 +12,6 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from ffd._portable.work_queue import REVISION
 from ffd.core.handlers.roles.role_stop import spared_ranks
 from ffd.core.model import AttemptId
 from ffd.core.quota.teams import team_of
@@ -184,11 +183,11 @@ class TaskCalls(ABC):
         _, _, item, running = current
         if (cause := running.stop_cause) is not None:
             await term.commits.wait_durable()
-            return TakenValue(stop_reason=cause.kind, revision=REVISION)
+            return TakenValue(stop_reason=cause.kind)
         worker = item.worker  # Only this worker's own requests change its value, so that is durable by now.
         if worker is None or report.error:
-            return TakenValue(revision=REVISION)
-        return TakenValue(worker.current, interrupted=worker.last_interrupted, error=worker.error, revision=REVISION)
+            return TakenValue()
+        return TakenValue(worker.current, interrupted=worker.last_interrupted, error=worker.error)
 
     def _record_activity(self, term: LoadedTerm, attempt: AttemptId, rank: int) -> None:
         """Postpone `timeout.idle`, unless the replica is a service, which stays active while the others hang."""

@@ -204,9 +204,7 @@ class Transport:
         response = await self._call_once(
             lambda stub: stub.TakeValue(message, timeout=timeout_s, metadata=self._metadata)
         )
-        return TakenValue(
-            response.position, response.stop_reason, response.interrupted, response.error, response.revision
-        )
+        return TakenValue(response.position, response.stop_reason, response.interrupted, response.error)
 
     async def close(self) -> None:
         self._disconnect()

@@ -9,7 +9,6 @@ from support.kubernetes.pod_logs import log_of
 
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.kubernetes.streams.container_log import GAP
-from ffd.plugins.logs.files import FileLogs
 from ffd.testing.conformance.runtime import Wish, launched_waiting, opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -70,19 +69,8 @@ async def test_complete_log_is_not_fetched_again(world: KubernetesWorld) -> None
 
 @pytest.mark.safety
 @in_cluster
-async def test_a_pod_that_an_earlier_release_streamed_ends_with_its_whole_log(world: KubernetesWorld) -> None:
+async def test_a_pod_tells_a_standby_of_0_12_that_it_masks_secrets(world: KubernetesWorld) -> None:
     async with opened(world) as watched:
-        (found,) = await launched_waiting(watched, world, A)
+        await launched_waiting(watched, world, A)
     (pod,) = world.api.pods()
-    del pod["spec"]["initContainers"], pod["metadata"]["annotations"]["ffd/masked"]
-    world.nodes.pod(world.name(A)).sidecar_log = b""
-    await FileLogs(world.directory / "state").write(A, 0, b"one\n", 1)
-    next(world.directory.glob("state/runs/*/*.log")).with_suffix(".position").write_text("1767225600000000000 1 4 0")
-    await world.nodes.write(world.name(A), "one", "two")
-    async with opened(world) as watched:
-        await watched.runtime.list()
-        world.nodes.pod(world.name(A)).lines[-1] = ("2020-01-01T00:00:00Z", "two")
-        assert await watched.runtime.unseen_activity_ms(A) == 1_577_836_800_000  # `timeout.idle` still applies.
-        await world.finish(found)
-        (exited,) = await watched.exits(A)
-    assert exited.exit_code == 0 and not exited.masks_secrets and await log_of(world) == b"one\ntwo\n"
+    assert "ffd/masked" in pod["metadata"]["annotations"]

@@ -27,7 +27,7 @@ RELEASES = {
     "0.12.0": "4300700",
 }
 NEWEST = list(RELEASES)[-1]
-OLDEST_LIVE_UPGRADE = "0.11.0"  # The oldest release whose running tasks survive an upgrade. Older data still opens.
+OLDEST_LIVE_UPGRADE = "0.12.0"  # The oldest release whose running tasks survive an upgrade. Older data still opens.
 
 
 def since(oldest: str) -> list[str]:

@@ -22,7 +22,6 @@ CONTAINER, SIDECAR = "task", "ffd-sidecar"
 SIDECAR_DIR = "/ffd/sidecar"  # Holds the interpreter that the sidecar copies into the pod.
 # The annotation of a tombstone pod, which prevents a replica from starting. Its value is a key of TOMBSTONE_REASONS.
 TOMBSTONE = "ffd/barred"
-MASKED = "ffd/masked"  # The annotation of a pod whose relay masks secrets. Pods from before 0.12.0 lack it.
 KILLED = 128  # The exit code 128 + N means that signal N killed the process.
 SIGNALS_COUNT = 64
 CLEANUP_MS = 30_000  # Time that a slow kubelet needs to finish deleting a pod after its program exits.

@@ -9,7 +9,7 @@ from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key
 from ffd.plugins._runtime.kubernetes.permission_hint import permission_hint
-from ffd.plugins._runtime.kubernetes.pod_status import MASKED, PodOutcome, outputs_of
+from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, outputs_of
 
 WAITING = PodOutcome("waiting")
 _HOSTNAME = "kubernetes.io/hostname"
@@ -115,7 +115,7 @@ class Replica:
             tail,
             at_ms,
             outputs.are_json,
-            masks_secrets=MASKED in self.pod.metadata.annotations,
+            masks_secrets=True,
             artifact_warnings=outputs.warnings,
             doubts=outputs.doubts,
             lost_input=outputs.lost_input,

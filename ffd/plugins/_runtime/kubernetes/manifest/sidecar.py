@@ -31,7 +31,7 @@ from ffd._runner.sidecar import remainder
 from ffd.core.spec import Resources
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
 from ffd.plugins._runtime.kubernetes.pod_overlay import extra_request
-from ffd.plugins._runtime.kubernetes.pod_status import MASKED, SIDECAR, SIDECAR_DIR
+from ffd.plugins._runtime.kubernetes.pod_status import SIDECAR, SIDECAR_DIR
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
 SPOOL, PYTHON = f"{SIDECAR_DIR}-log", f"{SIDECAR_DIR}/python/bin/python3"
@@ -153,7 +153,8 @@ def attach(pod: Json, settings: KubernetesSettings, request: Resources, security
     share = _Share(*(added or current for added, current in zip(stored, _share_of(settings), strict=True)))
     _make_room(task["resources"]["requests"], request, share)
     pod["metadata"]["annotations"].setdefault(DEFAULT_CONTAINER, task["name"])
-    pod["metadata"]["annotations"][MASKED] = "true"
+    # A daemon of 0.12.0 can take over this pod. Without the annotation, it drops the outputs of a task with secrets.
+    pod["metadata"]["annotations"]["ffd/masked"] = "true"
     python, spool = {"name": "sidecar", "mountPath": SIDECAR_DIR}, {"name": "sidecar-log", "mountPath": SPOOL}
     shared = [mount for mount in task["volumeMounts"] if mount["name"] in MOUNTS]
     spec["initContainers"] = [

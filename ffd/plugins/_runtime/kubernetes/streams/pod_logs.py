@@ -10,8 +10,7 @@ The end of a log comes from the first of these that has it:
 3. the last lines of the task's container log, if the sidecar was down;
 4. the last lines that Kubernetes keeps in the status of a failed container.
 
-The last two have no offsets. A gap marker precedes them unless they overlap the stored log. They also end the log of a
-pod that a release before 0.12.0 started without a sidecar.
+The last two have no offsets. A gap marker precedes them unless they overlap the stored log.
 """
 
 import asyncio
@@ -69,8 +68,7 @@ class PodLogs:
     def follow(self, replica: Replica) -> None:
         """Start collecting the log of a running or exited replica."""
         self._silence.add(replica)
-        if _has_sidecar(replica):
-            self._batches.expect(replica.key)
+        self._batches.expect(replica.key)
 
     async def receive(self, replica: Replica | None, batch: LogBatch) -> LogReceipt:
         if replica is None:
@@ -160,10 +158,6 @@ class PodLogs:
                 for offset, data in filter(None, map(remainder.parse_line, lines)):
                     batch = LogBatch(offset=offset, data=data, lost_bytes=offset, is_last=not data)
                     await self._batches.receive(replica.key, batch)
-
-
-def _has_sidecar(replica: Replica) -> bool:
-    return any(container.name == SIDECAR for container in replica.pod.spec.init_containers)
 
 
 def _is_sidecar_running(replica: Replica) -> bool:
