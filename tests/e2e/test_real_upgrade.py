@@ -1,4 +1,4 @@
-"""A personal daemon of the last release, on its own Python, is upgraded with the commands of the manual."""
+"""A personal daemon of the last release is upgraded with the commands of the manual."""
 
 import json
 import tempfile
@@ -56,7 +56,7 @@ def test_nothing_is_lost_or_run_twice(home: Path, method: str) -> None:
 
 
 def start_stale_task(scenario: Scenario, home: Path) -> None:
-    """Start a task that does not write its artifact. At its end, a script of the old installation must notice that."""
+    """Start a task that does not write its artifact. At its end, a script of the old release must notice that."""
     (home / "model").write_text("from an earlier run")
     script = ": > ready; until [ -e gate ]; do sleep 0.2; done"
     task = {"run": script, "resources": SMALL, "artifacts": {"model": {"path": "model"}}}

@@ -21,7 +21,6 @@ from support.e2e.upgrade_scenario import Scenario
 from support.waiting import eventually
 
 import ffd
-from ffd.sdk.calls import Calls
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
@@ -126,11 +125,6 @@ def submit(daemon: RealDaemon) -> ffd.Run:
         "standalone": {**call, "with": {"name": "standalone"}, "env": python_env("bare", "-E -S")},
     }
     return ffd.connect(daemon.address).submit({"name": "upgrade", "params": {"answer": 42}, "tasks": tasks})
-
-
-@pytest.fixture(autouse=True)
-def submit_like_an_earlier_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Calls, "variables", lambda self: {})
 
 
 def wait_until_started(run: ffd.Run) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.e2e.installations import METHODS, UV_TOOL, Installation
+from support.e2e.installations import METHODS, Installation
 from support.e2e.releases import NEWEST, ROOT, for_live_upgrades, install, unpack_release
 from support.e2e.stored_work import StoredWork
 from support.e2e.upgrade_scenario import Scenario
@@ -20,7 +20,7 @@ from support.slurm.slurm_user import User, slurm_user, until
 from ffd import __version__
 from ffd.plugins._runtime.slurm import layout
 
-OTHER_VERSION = "0.11.99"
+OTHER_VERSION = "0.12.99"
 
 
 def install_for(user: User, source: Path) -> None:
@@ -58,13 +58,11 @@ def with_other_paths(directory: Path) -> Path:
     shutil.copytree(ROOT / "ffd", directory / "ffd", ignore=shutil.ignore_patterns("*.pyc.*"))
     shutil.copy(ROOT / "pyproject.toml", directory)
     plugins = directory / "ffd/plugins"
-    (plugins / "_runtime").rename(plugins / "earlier_runtime")
-    (plugins / "checksums.py").rename(plugins / "earlier_checksums.py")
+    runtimes = Path(layout.__file__).parents[1].name
+    (plugins / runtimes).rename(plugins / "earlier_runtime")
     changes = {
-        "ffd.plugins._runtime": "ffd.plugins.earlier_runtime",
-        "plugins/_runtime": "plugins/earlier_runtime",
-        "from ffd.plugins import checksums": "from ffd.plugins import earlier_checksums as checksums",
-        "ffd.plugins.checksums": "ffd.plugins.earlier_checksums",
+        f"ffd.plugins.{runtimes}": "ffd.plugins.earlier_runtime",
+        f"plugins/{runtimes}": "plugins/earlier_runtime",
         f'__version__ = "{__version__}"': f'__version__ = "{OTHER_VERSION}"',
     }
     for path in (directory / "pyproject.toml", *directory.rglob("*.py")):
@@ -93,7 +91,7 @@ def test_jobs_do_not_depend_on_the_paths_of_the_installation(tmp_path: Path) -> 
 @pytest.mark.server
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("method", METHODS)
-def test_a_real_installation_moves_to_this_python(method: str) -> None:
+def test_a_real_installation_is_upgraded_as_the_manual_says(method: str) -> None:
     with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
         installation = Installation(user.home, method)
         user.cluster.run("mkdir", "-p", ".local/share")  # for the user's own files; root makes the installation
@@ -114,8 +112,7 @@ def test_a_real_installation_moves_to_this_python(method: str) -> None:
         user.cluster.run("scancel", "--name=other")
         assert user.wait("queued") == "succeeded"
         assert user.causes("queued") == {("a", 0): [""]}
-        has_kept_place = queued_token in user.ffd("events", "queued")  # A node's name ends with its job's token.
-        assert has_kept_place == (method == UV_TOOL)
+        assert queued_token in user.ffd("events", "queued")  # A node's name ends with its job's token.
         scenario.check_copy()
         scenario.check_exec_and_stack()
         scenario.finish()

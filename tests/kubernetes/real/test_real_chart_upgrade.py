@@ -70,9 +70,9 @@ def main(directory: Path) -> None:
 
         scenario.check_copy()
         scenario.check_exec_and_stack()
-        scenario.finish(masks_secrets=False)
+        scenario.finish()
         work.check()
-        check_earlier_lock(scenario, locked)
+        scenario.ffd("run", locked)  # The earlier lock fits the new image.
 
 
 def write_values(plane: ControlPlane, directory: Path) -> Path:
@@ -109,14 +109,6 @@ def write_locked_workflow(project: Path) -> str:
     task = {"run": "python -c 'import tiny'; python -V", "python": {"requirements": [f"./{WHEEL}"]}}
     (project / "locked.json").write_text(json.dumps({"name": "locked", "code": ".", "tasks": {"a": task}}))
     return str(project / "locked.json")
-
-
-def check_earlier_lock(scenario: Scenario, locked: str) -> None:
-    """Check the way out for a lock whose Python the new image lacks, and which pods cannot download."""
-    refusal = scenario.ffd("run", locked, succeeds=False)
-    assert "the lock is for Python 3.11" in refusal, refusal
-    scenario.ffd("cache", "drop", "locked/python_env")
-    scenario.ffd("run", locked)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Pods with and without a sidecar survive an upgrade of the daemon."""
+"""Running pods survive an upgrade of the daemon."""
 
 import os
 import sys
@@ -8,12 +8,10 @@ import anyio
 import pytest
 from support.e2e.releases import ROOT, for_live_upgrades, install, unpack_release
 from support.e2e.upgrade_scenario import Scenario
-from support.kubernetes.images import PYTHON, SIDECAR
+from support.kubernetes.images import PYTHON
 from support.kubernetes.kubelet_scripts import CONFIG, VOLUMES, run_in_namespaces
 from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
-
-EXTRA_SETTINGS = {"plain": "", "sidecar": f'sidecar_image = "{SIDECAR}"\n'}
 
 
 @pytest.mark.full
@@ -31,31 +29,23 @@ def main(directory: Path) -> None:
     version = (directory / "version").read_text()
     with real_cluster(directory, 1) as plane:
         settings = f'image = "{PYTHON}"\nclaims = ["runs"]\nsecrets = ["*"]\n'
-        daemon = configure_daemon(plane, directory, settings, sidecar_image="")
+        daemon = configure_daemon(plane, directory, settings)
         for permissions in ("exec", "secrets"):
             plane.kubectl("apply", "-k", str(CONFIG / permissions))
         os.environ |= {"PYTHONPATH": str(directory / "site"), "FFD_ADDRESS": daemon.address}
-        scenarios = [
-            Scenario(name, lambda *arguments: [sys.executable, "-m", "ffd", *arguments], directory / "runs", "/runs")
-            for name in EXTRA_SETTINGS
-        ]
+        scenario = Scenario(
+            "upgrade", lambda *arguments: [sys.executable, "-m", "ffd", *arguments], directory / "runs", "/runs"
+        )
         install(directory / "old")
-        for scenario in scenarios:
-            with (directory / "ffd.toml").open("a") as config:
-                config.write(EXTRA_SETTINGS[scenario.name])
-            anyio.run(daemon.start)
-            scenario.start(version, resources={"cpus": 0.1}, volumes=VOLUMES)
-            assert daemon.stop() == 0
-        sidecars = plane.kubectl("-n", "ffd", "get", "pods", "-o", "jsonpath={.items[*].spec.initContainers[*].image}")
-        assert sidecars.split() == [SIDECAR] * 2
+        anyio.run(daemon.start)
+        scenario.start(version, resources={"cpus": 0.1}, volumes=VOLUMES)
+        assert daemon.stop() == 0
 
         install(ROOT)
         anyio.run(daemon.start)
-        for scenario in scenarios:
-            scenario.check_copy()
-            scenario.check_exec_and_stack()
-        for scenario in scenarios:
-            scenario.finish(masks_secrets=False)
+        scenario.check_copy()
+        scenario.check_exec_and_stack()
+        scenario.finish()
         assert daemon.stop() == 0
 
 

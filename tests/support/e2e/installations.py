@@ -1,4 +1,4 @@
-"""Real installations of an earlier release on its own Python, and of this version, made with the manual's commands."""
+"""Real installations of an earlier release and of this version, made with the manual's commands."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from support.e2e.releases import RELEASES, ROOT
 from support.servers.lifecycle import CACHE, installed, run
 from support.timeouts import timeout_paused
 
-OLD_PYTHON = "/usr/bin/python3.11"
+PYTHON = os.path.realpath(sys.executable)  # The last release needs the same version of Python as this one.
 SYSTEM_PATH = "/usr/bin:/bin"
 UV_TOOL, VENV = "uv-tool", "venv"
 # For each method: the text that marks its commands in the manual, and the directories of the old and the new `ffd`.
@@ -36,12 +36,10 @@ class Installation:
         self.path = ""
 
     def install_release(self, version: str) -> None:
-        """Install a release on `OLD_PYTHON`, as its own manual says."""
-        if not os.path.exists(OLD_PYTHON):
-            pytest.skip(f"needs {OLD_PYTHON}")
+        """Install a release as its own manual says."""
         source = shutil.copytree(release_source(version), self._home / "old-source")
         commands = self._commands(source / "docs/how-to/install.md", skipped="pipx")
-        done = self._run(commands.replace("python3.14", OLD_PYTHON), source, SYSTEM_PATH)
+        done = self._run(commands, source)
         if done.returncode:
             pytest.skip(f"cannot install ffd {version}: {done.stderr[-500:]}")
         self.path = f"{self._home / self._old_bin}:{SYSTEM_PATH}"
@@ -49,9 +47,8 @@ class Installation:
     def upgrade(self) -> None:
         """Install this version as the upgrade guide says. The caller stops and starts the daemon."""
         source = _copy_checkout(self._home / "new-source")
-        python_dir = os.path.dirname(os.path.realpath(sys.executable))
         commands = self._commands(ROOT / "docs/how-to/upgrade.md", skipped="ffd daemon")
-        done = self._run(commands, source, f"{python_dir}:{SYSTEM_PATH}")
+        done = self._run(commands, source)
         assert done.returncode == 0, done.stderr
         self.path = f"{self._home / self._new_bin}:{SYSTEM_PATH}"
 
@@ -63,12 +60,12 @@ class Installation:
         commands = "\n".join(line for line in block.splitlines() if not line.startswith(skipped))
         return commands if self._compiles else commands.replace(" --compile-bytecode", "")
 
-    def _run(self, commands: str, source: Path, path: str) -> subprocess.CompletedProcess[str]:
+    def _run(self, commands: str, source: Path) -> subprocess.CompletedProcess[str]:
         """Run commands in another home directory, but with this user's package index and download caches."""
         env = {name: value for name, value in os.environ.items() if not name.startswith(("XDG_", "UV_TOOL", "PYTHON"))}
         env |= {
             "HOME": str(self._home),
-            "PATH": path,
+            "PATH": f"{os.path.dirname(PYTHON)}:{SYSTEM_PATH}",
             "XDG_CACHE_HOME": str(CACHE.parent),
             "XDG_CONFIG_HOME": os.environ.get("XDG_CONFIG_HOME", str(Path.home() / ".config")),
         }
@@ -106,7 +103,7 @@ def release_image(version: str) -> Path:
 
     def build(directory: Path) -> None:
         shutil.copytree(source, directory / "source")
-        env = os.environ | {"PYTHON": OLD_PYTHON, "FFD_BUILD_CACHE": str(directory / "source/cache")}
+        env = os.environ | {"PYTHON": PYTHON, "FFD_BUILD_CACHE": str(directory / "source/cache")}
         run("./dev", "image", "--plain", "--output", directory / "image.tar", cwd=directory / "source", env=env)
         shutil.rmtree(directory / "source")
 

@@ -116,7 +116,7 @@ class Scenario:
         stacks = self.ffd("stack", f"{self.name}/staged")
         assert "wait_for_gate" in stacks and "wrapper" not in stacks, stacks
 
-    def finish(self, *, masks_secrets: bool = True) -> None:
+    def finish(self) -> None:
         """Release the tasks, and check their results and logs."""
         (self._shared / "gate").touch()
         self.ffd("wait", self.name, "--timeout", "180s")
@@ -125,4 +125,4 @@ class Scenario:
             assert logs.count(line) == len(RUNNING), logs
         for line in ("read staged late", "got 42 42 0.5", f"running with {__version__}"):
             assert line in logs, logs
-        assert f"token {'***' if masks_secrets else SECRET}" in logs, logs
+        assert "token ***" in logs, logs
