@@ -420,10 +420,6 @@ class Access(RequestContext, frozen=True):
                 hint=f"include the number of the run that you reviewed, as in {waiting[0]}",
             )
 
-    async def non_default_params(self, ref: str, project: str) -> dict[str, Any]:
-        """Return the parameters that a user set. They keep their values if an updated file has other defaults."""
-        return await self.engine.given_params(await self.locate(ref, project, to_change=True))
-
     async def project_of(self, ref: str, project: str) -> str:
         """Return the project that a workflow belongs to."""
         return (await self.engine.workflow(await self.locate(ref, project, to_change=True))).project

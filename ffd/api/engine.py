@@ -41,7 +41,6 @@ from ffd.core.spec import RunInput, Spec
 from ffd.core.spec_rules.locations import RunReference
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.written_paths import Collision
-from ffd.plugins.interfaces.blob_store import BlobStore
 from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.interfaces.records import Attachment, Records
 from ffd.plugins.interfaces.task_files import Sender
@@ -152,7 +151,6 @@ class Engine(Protocol):
     """The daemon operations that the API exposes. Any asyncio task on the daemon's event loop may call them."""
 
     logs: LogStore
-    blobs: BlobStore
 
     @property
     def runs_dir(self) -> str:
@@ -649,10 +647,6 @@ class Engine(Protocol):
 
     def export(self) -> ExportControl | None:
         """Return the event export of the current leader term, or None if no sinks are configured."""
-        ...
-
-    def metrics(self) -> str:
-        """Return the daemon's metrics in the Prometheus text format."""
         ...
 
     async def scrape(self) -> str:

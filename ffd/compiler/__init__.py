@@ -15,7 +15,7 @@ it also needs at run time belongs in `core.spec_rules`.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from ffd.compiler.cache import cache_file_paths, tasks_with_files
+from ffd.compiler.cache import cache_file_paths
 from ffd.compiler.diagnostics import Compiled, Fault, Locate, Nowhere, Path, render, show_path
 from ffd.compiler.params import Given
 from ffd.compiler.raw import RawDocument
@@ -56,7 +56,6 @@ __all__ = [
     "resolve_params",
     "show_path",
     "summary",
-    "tasks_with_files",
 ]
 
 # The module of each name that is imported on first use. Reading a stored workflow needs none of them.

@@ -18,7 +18,7 @@ from ffd.core.roles import role_tasks
 from ffd.core.spec import Cache, Need, Spec, Task
 from ffd.core.spec_rules.cache_arguments import VERSION_HINT, uncovered_arguments
 from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms, is_file_path
-from ffd.core.spec_rules.task_expressions import RUN_DIR, has_file_artifacts, mentions, names_used, requires_same_result
+from ffd.core.spec_rules.task_expressions import RUN_DIR, mentions, names_used, requires_same_result
 from ffd.core.text import quote, some
 
 PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
@@ -78,14 +78,6 @@ def cache_file_paths(spec: Spec) -> tuple[str, ...]:
     """Return the paths that the workflow's tasks list in `cache.files`, without duplicates."""
     tasks = (*spec.tasks, *spec.finally_tasks)  # The resolver of a Python environment is cached in both sections.
     return tuple(dict.fromkeys(path for task in tasks if task.cache is not None for path in task.cache.files))
-
-
-def tasks_with_files(spec: Spec) -> tuple[str, ...]:
-    """Return the names of the tasks that enable caching and declare a file artifact.
-
-    The daemon must check that these files still exist before it reuses a cached result.
-    """
-    return tuple(task.name for task in spec.tasks if task.cache is not None and has_file_artifacts(task))
 
 
 # ------------------------------------------------------------------------------------------------------------- Warnings

@@ -83,13 +83,11 @@ class Running(msgspec.Struct, frozen=True):
 
     Attributes:
         address: The address of the first gRPC listener, with the port that was actually bound.
-        http_address: The address of the first HTTP listener, or "" if HTTP is disabled.
     """
 
     daemon: Daemon
     engine: Engine
     address: str
-    http_address: str
 
     def stop(self) -> None:
         """Request a graceful shutdown. Leaving the `running` block has the same effect."""
@@ -223,7 +221,7 @@ async def running(
             with scope:
                 await daemon.settled.wait()
                 await anyio.lowlevel.checkpoint()  # if startup failed, the cancellation is delivered here
-                yield Running(daemon, daemon.engine, *_addresses(settings, daemon))
+                yield Running(daemon, daemon.engine, next(iter(daemon.addresses), ""))
         finally:
             daemon.stop()
             with anyio.CancelScope(shield=True):
@@ -266,11 +264,6 @@ async def stored_state(settings: Settings) -> State:
     async with _shielded_exit_stack() as stack:
         store: Store = await _enter_plugin(stack, registry.make("store", name, _plugin_args(settings, name)))
         return State.load((await store.load(None)).rows, settings.limits, settings.scheduling)
-
-
-def _addresses(settings: Settings, daemon: Daemon) -> tuple[str, str]:
-    http = daemon.addresses[len(_listen(settings)) :]
-    return next(iter(daemon.addresses), ""), next(iter(http), "")
 
 
 async def check(settings: Settings) -> list[str]:

@@ -111,8 +111,6 @@ class RunningTerm(LoadedTerm):
         self.launcher = executor.launcher
         self.timers = executor.timers
         self.demand = executor.demand
-        self.watcher = executor.watcher
-        self.files_check = self.checks.exits
         self.attention.is_unheard = executor.activity.is_unheard
         self.successes_changed = asyncio.Event()  # set when a schedule has a success to handle, or the term ends
         self.controller = Controller(

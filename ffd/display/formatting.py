@@ -160,16 +160,14 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
     return f"{location}: {exit_description(cause)}" if location else exit_description(cause)
 
 
-def cause_block(
-    subject: refs.Target, cause: Cause, task: TaskPage | None = None, title: str = "cause", ffd: str = "ffd"
-) -> list[str]:
+def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None, ffd: str = "ffd") -> list[str]:
     """Return printable lines with a failure's summary, its last log lines, and the command that shows the full log.
 
     `subject` is the workflow or task that the user asked about, which is not always the task that failed.
     """
     log = log_ref(subject, cause, task)
     command = [terminal.cell(f"full log:  {ffd} logs {log}")] if log else []
-    return [terminal.cell(f"{title}: {cause_line(cause, task)}"), *tail(cause), *command]
+    return [terminal.cell(f"cause: {cause_line(cause, task)}"), *tail(cause), *command]
 
 
 def tail(cause: Cause) -> list[str]:

@@ -14,8 +14,6 @@ from ffd.errors import WrongSettings
 from ffd.host.config import extensions
 from ffd.host.installation import bundle_dir
 
-KINDS = ("store", "runtime", "logs", "auth")
-
 
 def names(kind: str) -> list[str]:
     """Return the sorted names of all installed plugins of one kind, such as "store" or "runtime"."""

@@ -66,16 +66,16 @@ class Address(msgspec.Struct, frozen=True):
         return f"{self.scheme}://{host}:{self.port}{self.path}"
 
 
-def parse_address(text: str, schemes: tuple[str, ...] = ("unix", "grpc", "grpcs")) -> Address:
+def parse_address(text: str) -> Address:
     """Parse an address to connect to. Raises `Refusal` (`invalid`) for a malformed address.
 
-    A bare HOST:PORT uses the first of `schemes` other than `unix`. If they include `grpcs`, the address may also be the
-    URL of a proxy, such as `https://HOST/PREFIX`.
+    A bare HOST:PORT uses `grpc`. The address may also be the URL of a proxy, such as `https://HOST/PREFIX`.
     """
+    schemes = ("unix", "grpc", "grpcs")
     try:
         return parse_listener(text, schemes)
     except Refusal as refusal:
-        if "grpcs" not in schemes or text.startswith("unix:"):
+        if text.startswith("unix:"):
             raise
         endpoint = split_address(text)
         if endpoint is None or endpoint.scheme not in (*schemes, "http", "https"):

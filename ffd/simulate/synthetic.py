@@ -33,7 +33,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from ffd.compiler import Path, compile_document
-from ffd.compiler.diagnostics import Diagnostics, Locate
+from ffd.compiler.diagnostics import Diagnostics
 from ffd.compiler.raw import Duration, Raw
 from ffd.compiler.source import Parsed
 from ffd.core.commands import SetQuota, SetTenant
@@ -121,7 +121,7 @@ def read_synthetic(
     """
 
     def finish(raw: RawSynthetic, errors: Diagnostics, parsed: Parsed) -> Workload:
-        return _Generator(change(raw), errors, parsed.locate).make(knows)
+        return _Generator(change(raw), errors).make(knows)
 
     workload: Workload = read_mapping(path, RawSynthetic, finish)
     return workload
@@ -132,8 +132,8 @@ def _with_declared_durations(spec: Spec, length: int | Durations) -> Spec:
 
 
 class _Generator:
-    def __init__(self, raw: RawSynthetic, errors: Diagnostics, locate: Locate) -> None:
-        self._raw, self._errors, self._locate = raw, errors, locate
+    def __init__(self, raw: RawSynthetic, errors: Diagnostics) -> None:
+        self._raw, self._errors = raw, errors
         self._seed = 0 if raw.seed is UNSET else raw.seed
         rate = 0.0 if raw.failures is UNSET else raw.failures.rate
         self.workload = Workload(Failures(rate, self._seed))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from ffd.api.connections.listen import BoundSocket, Tls, bind
 from ffd.errors import PluginError, Refusal
-from ffd.protocol.address import Address, default_address, found_address, parse_address
+from ffd.protocol.address import Address, default_address, found_address, parse_address, parse_listener
 
 pytestmark = pytest.mark.process
 
@@ -31,7 +31,7 @@ def test_addresses_round_trip(text: str) -> None:
 
 
 def test_bare_host_and_port_take_the_first_scheme() -> None:
-    assert parse_address("127.0.0.1:80", ("unix", "http", "https")) == Address("http", host="127.0.0.1", port=80)
+    assert parse_listener("127.0.0.1:80", ("unix", "http", "https")) == Address("http", host="127.0.0.1", port=80)
 
 
 @pytest.mark.parametrize(

@@ -22,9 +22,10 @@ from support.api.scripted import ScriptedEngine, Served, channel, served
 
 from ffd.api.access import Access
 from ffd.api.auth import audit
-from ffd.api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
+from ffd.api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS
 from ffd.api.auth.blocks import BLOCKED, Block
 from ffd.api.auth.identities import user_key
+from ffd.api.auth.operation_table import OPERATIONS
 from ffd.api.http.route import Route
 from ffd.api.http.routes import ROUTES
 from ffd.api.limits import ApiLimits
@@ -59,6 +60,13 @@ ALLOWED = {  # who has each permission in `team`
     "admin": {"admin*"},
     "exec": {"exec", "exec*"},
 }
+
+
+def is_audited(verb: str) -> bool:
+    """Return whether the operation `verb` is a change that the audit log must record."""
+    if OPERATIONS[verb].audit in ("always", "never"):
+        return OPERATIONS[verb].audit == "always"
+    return REQUIRED_PERMISSIONS[verb] not in ("public", "known", "task", "read")
 
 
 def expected(verb: str, caller: str, project: str) -> set[str]:

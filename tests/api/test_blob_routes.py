@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support.api.blob_api import refusal, running_task, serving
+from support.api.single_request import exchange
 
 import ffd
 import ffd.aio
@@ -19,7 +20,7 @@ from ffd.cli.main import main
 from ffd.daemon import blob_collector
 from ffd.daemon.blob_collector import UNUSED_COUNT
 from ffd.errors import Unavailable
-from ffd.sdk.blob_store.client import BlobClient, exchange
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.manifest import Chunk, Entry, Manifest
 from ffd.sdk.blob_store.transfer import download, upload
 from ffd.sdk.errors import Superseded

@@ -14,6 +14,7 @@ import anyio
 import obstore
 import pytest
 from support.api.blob_api import refusal, running_task, serving
+from support.api.single_request import exchange
 from support.servers.s3 import BUCKET, garage_server, minio_server, s3_server
 
 from ffd._runner.artifacts.gang_store import TEMPORARY
@@ -26,7 +27,7 @@ from ffd.plugins.blobs import signed_uploads
 from ffd.plugins.blobs.s3 import S3BlobStore
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.sdk.blob_store import batches, transfer
-from ffd.sdk.blob_store.client import BlobClient, exchange
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.transfer import download, upload
 from ffd.sdk.http.keep_alive import ConnectionPool, Response
 

@@ -25,10 +25,10 @@ def test_oldest_entry_is_evicted_first() -> None:
     slots = [estimates.learn("p/flow", name, 5_000)[0] for name in "abc"]
     assert slots == [0, 1, 0]
     assert [row[1] for row in estimates] == ["p/flow/b", "p/flow/c"]
-    assert estimates.of("p/flow")
+    assert "p/flow" in estimates._estimates
     for name in "de":
         estimates.learn("p/other", name, 5_000)
-    assert not estimates.of("p/flow")
+    assert "p/flow" not in estimates._estimates
 
 
 def test_rows_stored_under_a_larger_limit_load_correctly() -> None:

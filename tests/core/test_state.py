@@ -198,7 +198,7 @@ def test_fit_count_is_never_negative() -> None:
         (lambda s: setattr(s.workflows[1].row, "state", "failed"), "S10"),
         (lambda s: setattr(s.workflows[1].tasks["a"].items[0], "user_failures", 9), "S26"),
         (lambda s: s.ready_queue.lanes.clear(), "L2"),
-        (lambda s: s.allocations.clear(), "S7"),
+        (lambda s: s.allocations._by_attempt.clear(), "S7"),
     ],
 )
 def test_invariant_checker_detects_corrupted_state(corrupt: Any, name: str) -> None:

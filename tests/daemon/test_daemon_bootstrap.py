@@ -72,7 +72,7 @@ def run(test) -> None:  # type: ignore[no-untyped-def]
 def test_a_daemon_serves_its_state_directory(state: Path) -> None:
     async def test() -> None:
         async with bootstrap.running(settings_of(state)) as daemon:
-            assert daemon.address == f"unix:{state}/ffd.sock" and daemon.http_address == ""
+            assert daemon.address == f"unix:{state}/ffd.sock" and len(daemon.daemon.addresses) == 1
             async with await Client.connect(daemon.address) as client:
                 assert (await client.status()).role == "leader"
                 result = await client.submit(b"name: hi\ntasks: {a: {run: echo}}\n")

@@ -13,7 +13,7 @@ from ffd.plugins.store.memory import MemoryStore
 def test_every_builtin_plugin_can_be_found_and_imported() -> None:
     assert {"memory", "sqlite"} <= set(registry.names("store"))
     assert {"local", "virtual"} <= set(registry.names("runtime"))
-    for kind in registry.KINDS:
+    for kind in ("store", "runtime", "logs", "auth"):
         assert registry.names(kind)
         for name in registry.names(kind):
             assert isinstance(registry.find(kind, name), type)

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support.api.blob_api import serving
+from support.api.single_request import exchange
 from support.waiting import eventually
 
 import ffd
 from ffd.cli.main import main
 from ffd.daemon import blob_space
 from ffd.plugins.blobs import directory
-from ffd.sdk.blob_store.client import exchange
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

@@ -150,7 +150,7 @@ def test_invariant_violation_is_raised() -> None:
     world, _ = world_of()
     world.feed([(0, submit(job()), 10 * S), (5 * S, submit(job()), 10 * S)])
     world.run(until_ms=S)
-    world.state.allocations.clear()
+    world.state.allocations._by_attempt.clear()
     with pytest.raises(InvariantViolation, match="S7 the allocation index"):
         world.run()
 

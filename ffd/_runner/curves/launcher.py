@@ -65,7 +65,7 @@ class MetricsReader:
     """
 
     def __init__(self, setup: Setup) -> None:
-        self._plan, self._env = setup.plan, setup.env
+        self._plan = setup.plan
         self._outputs: list[str] = setup.plan["metrics"]["outputs"]
         self._socket, readers_socket = socket.socketpair()
         readers_pipe, self._running = os.pipe()  # Closing `_running` tells the reader to stop pausing.

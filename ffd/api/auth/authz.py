@@ -24,16 +24,8 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import TASK_AUDIENCE, Auth, Principal
 
 REQUIRED_PERMISSIONS: Mapping[str, Requirement] = {verb: each.permission for verb, each in OPERATIONS.items()}
-UNAUDITED = {verb for verb, each in OPERATIONS.items() if each.audit == "never"}
 ALSO_FOR_TASKS = frozenset(verb for verb, each in OPERATIONS.items() if each.is_for_tasks_too)
 ANONYMOUS = Principal(name="", projects=())
-
-
-def is_audited(verb: str) -> bool:
-    """Return whether the operation `verb` is a change that the audit log must record."""
-    if OPERATIONS[verb].audit == "always":
-        return True
-    return verb not in UNAUDITED and REQUIRED_PERMISSIONS[verb] not in ("public", "known", "task", "read")
 
 
 def permit(principal: Principal, verb: str, *, exec_own_tasks: bool = False) -> None:

@@ -30,16 +30,15 @@ UNFINISHED_READ = 50  # the most unfinished runs that are fetched
 OTHERS_SHOWN = 3  # the most runs that one message names
 
 
-def settings_of(config: Config, address: str = "", pretend: str = "") -> Settings:
+def settings_of(config: Config, address: str = "") -> Settings:
     """Build the settings for an embedded (in-process) daemon. It uses the state directory in `config`.
 
     The daemon logs only errors.
 
     Args:
         address: The address to listen on, or "" for the address in `config`.
-        pretend: The GPU nodes to simulate, e.g. `16x8:H100`, or "" for none.
     """
-    return _minimal_settings(config.state.text, (address or config.address.text,), pretend)
+    return _minimal_settings(config.state.text, (address or config.address.text,), pretend="")
 
 
 def _minimal_settings(state_dir: str, listen: tuple[str, ...], pretend: str) -> Settings:

@@ -24,11 +24,8 @@ from ffd.core.quota.teams import TeamUsage
 _encode = msgspec.msgpack.Encoder().encode
 
 
-Row = tuple[int, Result]  # (increasing sequence number, result)
-
-
 class _StoredRow(msgspec.Struct, array_like=True, gc=False):
-    """A `Row`, optionally followed by the fields of `ResultKept` that describe it, with the result still encoded."""
+    """An increasing number and an encoded result, optionally followed by the descriptive fields of `ResultKept`."""
 
     number: int
     result: msgspec.Raw

@@ -135,7 +135,6 @@ class _ResultConverter:
         self.program = program
         self.absent = absent
         self.nodes_left = limits.result_nodes
-        self.limits = limits
 
     def plain(self, value: Any, depth: int) -> Any:
         kind: str = value.type().name()

@@ -45,7 +45,6 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         tenant: The path of the tenant that has the quota, or "" for the root.
         resource: The resource that the quota limits.
         used: The tenant's current usage.
-        nominal: The amount that the tenant may use without borrowing.
         bound: The tenant's limit, including borrowing.
         requested: The requested amount.
         kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it. For
@@ -57,7 +56,6 @@ class QuotaBlock(msgspec.Struct, frozen=True):
     tenant: str
     resource: str
     used: int
-    nominal: int
     bound: int
     requested: int
     kept: int = 0
@@ -103,7 +101,7 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
         return None
     spent = tenant.spent_budget
     if spent is not None and asked.get("gpus"):
-        return QuotaBlock(spent.tenant, "gpus", used=0, nominal=0, bound=0, requested=asked["gpus"], budget=spent)
+        return QuotaBlock(spent.tenant, "gpus", used=0, bound=0, requested=asked["gpus"], budget=spent)
     for resource, requested in asked.items():
         block = _check_resource(tenant, resource, requested)
         if block is not None:
@@ -138,9 +136,7 @@ def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
             limit = quota.bound  # the nominal quota plus the borrowing limit, or None for no limit
             withheld = reserve if borrows else 0
             if limit is not None and used + requested + withheld > limit:
-                return QuotaBlock(
-                    node.path, resource, used, quota.nominal, limit, requested, withheld, is_pool=node is not tenant
-                )
+                return QuotaBlock(node.path, resource, used, limit, requested, withheld, is_pool=node is not tenant)
             borrows = used + requested > quota.nominal
             idle_unlent = quota.unlent - used - requested
             would_withhold = max(reserve, idle_unlent)  # not the sum: the children's quota is part of this level's
@@ -319,9 +315,7 @@ def exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock 
         quota = node.row.quotas.get(resource)
         if quota is not None and quota.bound is not None and requested > quota.bound:
             used = node.usage.get(resource, 0)
-            return QuotaBlock(
-                node.path, resource, used, quota.nominal, quota.bound, requested, kept=0, is_pool=node is not tenant
-            )
+            return QuotaBlock(node.path, resource, used, quota.bound, requested, kept=0, is_pool=node is not tenant)
     return None
 
 

@@ -46,7 +46,7 @@ def user_quota_block(
         if not goes_first and used + asked <= limit:
             kept = _promised_gpus(state, live, level, None if will_preempt else lane) + _gpus_ahead(state, lane, entry)
         if used + kept + asked > limit:
-            return QuotaBlock(level.path, GPUS_PER_USER, used, limit, limit, asked, kept)
+            return QuotaBlock(level.path, GPUS_PER_USER, used, limit, asked, kept)
     return None
 
 

@@ -262,22 +262,6 @@ class Allocations:
             self.ends.restore(saved_ends)
             self.gpu_ends.restore(saved_gpu_ends)
 
-    def clear(self) -> None:
-        """Forget all allocations. The version counters and the end times stay as they are."""
-        for index in (
-            self._by_attempt,
-            self._by_tenant,
-            self._gpus_by_tenant,
-            self._min_priority,
-            self.with_gpus,
-            self.stopping,
-            self.guests,
-            self.guest_nodes,
-            self.guests_by_node,
-        ):
-            index.clear()
-        self.users.clear()
-
     def __contains__(self, attempt: AttemptId) -> bool:
         return attempt in self._by_attempt
 

@@ -72,10 +72,6 @@ class UserUsage:
             else:
                 del self.accounts[user]
 
-    def clear(self) -> None:
-        self.accounts.clear()
-        self._charges.clear()
-
     def gpus_below(self, user: str, level: Tenant, tree: TenantTree) -> int:
         """Return the GPUs, in thousandths, that a user's attempts hold in `level` and the tenants below it."""
         total = 0

@@ -166,13 +166,6 @@ class DurationEstimates:
                 if not tasks:
                     index.pop(series, None)
 
-    def of(self, series: str) -> dict[str, DurationEstimate]:
-        """Return the duration estimates of a workflow's tasks, keyed by `estimate_key`. Do not modify the result.
-
-        `series` identifies the workflow as `project/name`.
-        """
-        return self._estimates.get(series, UNKNOWN)
-
     def get(self, series: str, task: str) -> DurationEstimate | None:
         return self._estimates.get(series, UNKNOWN).get(task)
 

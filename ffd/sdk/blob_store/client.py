@@ -11,7 +11,7 @@ import json
 import math
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
@@ -24,7 +24,6 @@ from ffd.sdk.blob_store.upgraded_upload import UpgradingPool
 from ffd.sdk.blob_store.upload_window import UploadTimeout, UploadWindow
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.http.blocking_retries import NEEDS_REPAIR, BlockingRetries
-from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.sdk.http.problems import PROXY_HINT, error_of, parse_problem, parse_success
 from ffd.sdk.http.waiting_notices import waiting_notices
 from ffd.sdk.target import Target
@@ -250,15 +249,3 @@ class BlobClient:
 
 def _route(digest: str) -> str:
     return f"/api/v1/blobs/{check_digest(digest)}"
-
-
-def exchange(
-    address: str, method: str, path: str, body: bytes | None, token: str, content_type: str = "application/octet-stream"
-) -> _Response:
-    """Send one request on a new connection, and read the response."""
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
-    if body is not None:
-        headers["Content-Type"] = content_type
-    with closing(ConnectionPool(MAX_BLOB_BYTES)) as connections:
-        status, data, fields = connections.request(address, method, path, body, headers, SILENCE_S)
-    return _Response(status, data, *(fields.get(name, "") for name in _HEADERS))

@@ -85,13 +85,7 @@ def parse_uri(uri: str) -> tuple[str, str]:
 # ---------------------------------------------------------------------------------------------------------- uploads
 
 
-def upload(
-    client: Blobs,
-    path: str | os.PathLike[str],
-    progress: Callable[[int, int], None] | None = None,
-    *,
-    needs_sha256: bool = True,
-) -> Stored:
+def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int, int], None] | None = None) -> Stored:
     """Store a file or directory, skipping the chunks that the project already has.
 
     `progress` receives the bytes done and the total. Raises `Refusal` if the content changes during the upload, or if
@@ -100,7 +94,7 @@ def upload(
     root = os.path.realpath(path)
     with file_errors("read", root):
         entries = scan_tree(root)
-    return upload_entries(client, root, entries, progress, needs_sha256=needs_sha256)
+    return upload_entries(client, root, entries, progress)
 
 
 def chunks_of(root: str, entries: list[Entry]) -> Iterator[list[Span]]:

@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 from ffd._portable import tcp
 from ffd._portable.addresses import forward_proxy, prefix_of, split_address
 
-CONNECT_S = tcp.CONNECT_S
 SEND_BYTES = 1 << 20
 _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 

@@ -98,14 +98,14 @@ async def download_artifact(
     artifact: Artifact,
     destination: str | os.PathLike[str],
     overwrite: bool,
-    progress: Callable[[int, int], None] | None = None,
 ) -> str:
     """Download an artifact in a thread, and return its absolute path. Cancelling stops after the current chunks.
+
+    A progress bar is shown if stderr is a terminal.
 
     Args:
         connect: Returns a client for the blobs of a project.
         destination: The path to create, or a directory in which the artifact gets its own name.
-        progress: Receives the bytes done and the total. By default, a progress bar is shown if stderr is a terminal.
     """
     path, bar = os.fspath(destination), ProgressBar(artifact.name)
     if not path or path.endswith("/") or os.path.isdir(path):
@@ -117,7 +117,7 @@ async def download_artifact(
     def report(done: int, total: int) -> None:
         if is_cancelled.is_set():
             raise Refusal("the download was cancelled")
-        (progress or bar.update)(done, total)
+        bar.update(done, total)
 
     def work() -> None:
         if result.set_running_or_notify_cancel():

@@ -11,7 +11,7 @@ To add a format, write a module for it and register it in `formats`. `ffd.simula
 from ffd.simulate.trace.cells import LONGEST_S
 from ffd.simulate.trace.formats import TRACE_FORMATS, format_of_header
 from ffd.simulate.trace.native import NAME
-from ffd.simulate.trace.reader import DEFAULT_PROJECT, MAX_ROWS, read_csv, read_table
+from ffd.simulate.trace.reader import DEFAULT_PROJECT, MAX_ROWS, read_table
 from ffd.simulate.trace.trace_format import Cluster
 
 __all__ = [
@@ -22,6 +22,5 @@ __all__ = [
     "TRACE_FORMATS",
     "Cluster",
     "format_of_header",
-    "read_csv",
     "read_table",
 ]

@@ -29,16 +29,6 @@ DEFAULT_PROJECT = "default"
 KNOWN_COLUMNS = frozenset(name for form in TRACE_FORMATS.values() for name in form.columns)
 
 
-def read_csv(lines: Iterable[str], filename: str, *, node_gpus: int = 8, knows: bool = False) -> Workload:
-    """Read a CSV trace. Raise `InvalidInput` if it is invalid.
-
-    Args:
-        node_gpus: The number of GPUs on the largest node.
-        knows: Whether the scheduler knows each job's duration in advance.
-    """
-    return read_table(lines, filename, cluster=Cluster(gpus=node_gpus), knows=knows)
-
-
 def read_table(
     lines: Iterable[str], filename: str, *, cluster: Cluster, form: TraceFormat | None = None, knows: bool = False
 ) -> Workload:

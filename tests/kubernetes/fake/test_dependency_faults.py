@@ -17,6 +17,7 @@ import pytest
 import structlog
 from aiohttp import test_utils, web
 from msgspec.structs import replace
+from support.api.single_request import exchange
 from support.kubernetes.kubernetes_world import DAEMON_HOST, KubernetesWorld, fake_world
 from support.kubernetes.outages import Outage, short_delays  # noqa: F401
 from support.kubernetes.process_pods import process_pods
@@ -32,7 +33,7 @@ from ffd.daemon.write_path import controller
 from ffd.errors import Refusal
 from ffd.host.config.settings import build
 from ffd.plugins.blobs.directory import DirectoryBlobStore
-from ffd.sdk.blob_store.client import BlobClient, exchange
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.testing.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.process]

@@ -60,9 +60,6 @@ class Health:
         """Describe the oldest problem of each kind, or return "" if there is none."""
         return summarize(self._problems.values())
 
-    def is_failing(self, operation: Hashable) -> bool:
-        return operation in self._failure_counts
-
     def failed(self, operation: Hashable, kind: str, reason: str, attempt: AttemptId | None = None) -> None:
         """Record a failure. `kind`, such as "delete pods", completes the phrase "cannot ...".
 

@@ -63,8 +63,6 @@ CONDITIONS = {
     "node.kubernetes.io/pid-pressure": "cordoned by Kubernetes: too many processes",
     "node.kubernetes.io/network-unavailable": "cordoned by Kubernetes: network unavailable",
 }
-MODEL, MEMORY_MIB = gpu_labels.MODEL, gpu_labels.MEMORY_MIB
-LEVELS = node_labels.LEVELS
 
 
 def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:

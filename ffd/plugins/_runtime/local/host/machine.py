@@ -173,15 +173,11 @@ def unless_consecutive(numbers: list[int]) -> tuple[int, ...]:
     return () if numbers == list(range(len(numbers))) else tuple(numbers)
 
 
-def gpus(shared_bytes: int) -> list[Gpu]:
+def _list_gpus(shared_bytes: int, driver: Driver | None) -> list[Gpu]:
     """Return this machine's GPUs in driver order.
 
     A GPU that shares system memory reports no memory size of its own, so `shared_bytes` is used as its size.
     """
-    return _list_gpus(shared_bytes, None)
-
-
-def _list_gpus(shared_bytes: int, driver: Driver | None) -> list[Gpu]:
     detected: list[Gpu] = []
     for line in _run_nvidia_smi(driver, *SMI):
         name, memory_mib, index, bus, mig, uuid = (*(part.strip() for part in line.split(",")), "", "", "", "", "")[:6]
@@ -249,12 +245,7 @@ def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:
     return [gpu for gpu in all_gpus if gpu.model == model]
 
 
-def mig_slices() -> dict[str, tuple[str, ...]]:
-    """Return the UUIDs of this machine's MIG slices by profile, in driver order."""
-    return _by_profile(_list_slices())
-
-
-def _list_slices(driver: Driver | None = None) -> list[tuple[str, str, str]]:
+def _list_slices(driver: Driver | None) -> list[tuple[str, str, str]]:
     """Return the GPU's UUID, the profile and the UUID of each MIG slice."""
     slices, gpu = [], ""
     for line in _run_nvidia_smi(driver, "-L"):
