@@ -420,10 +420,6 @@ class Access(RequestContext, frozen=True):
                 hint=f"include the number of the run that you reviewed, as in {waiting[0]}",
             )
 
-    async def project_of(self, ref: str, project: str) -> str:
-        """Return the project that a workflow belongs to."""
-        return (await self.engine.workflow(await self.locate(ref, project, to_change=True))).project
-
     async def preview_retry(
         self,
         ref: str,

@@ -431,16 +431,13 @@ class Trial:
     the same way.
     """
 
-    __slots__ = ("_capacity", "_closed", "_saved", "_versions", "allocate", "close", "open", "release")
+    __slots__ = ("_capacity", "_closed", "_saved", "_versions", "allocate", "close", "release")
 
     def __init__(self, capacity: ClusterCapacity) -> None:
         self._capacity = capacity
-        self.allocate, self.release, self.close, self.open = (
-            capacity.allocate,
-            capacity.release,
-            capacity.close,
-            capacity.open,
-        )
+        self.allocate = capacity.allocate
+        self.release = capacity.release
+        self.close = capacity.close
 
     def __enter__(self) -> Self:
         self._saved: dict[int, tuple[Any, ...]] = {}

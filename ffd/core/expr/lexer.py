@@ -150,7 +150,6 @@ def renamed(source: str, new: Callable[[str], str]) -> str:
 
 class _Reader:
     def __init__(self, source: str) -> None:
-        self.source = source
         self.tokens = tokenize(source)
         self.match = _match_brackets(self.tokens)  # the index of each bracket's partner
         self.problems: list[Problem] = []

@@ -13,8 +13,6 @@ from ffd.core.spec import Param, Spec, Task
 from ffd.core.text import did_you_mean
 
 # User-facing type names. `dyn` means that the type is only known at run time.
-SCALARS = ("int", "float", "string", "bool", "dyn")
-
 _DECLARED = {"uri": "string", "json": "dyn", "list": "list<dyn>", "map": "map"}
 _RUN_FIELDS = {
     "id": "string",

@@ -43,12 +43,11 @@ class JsonTransport:
             self._http.token = token
 
     async def inputs(self, timeout_s: float) -> Inputs:
-        fields = ("workflow", "handle", "project", "params", "outputs", "checkpoint")
+        fields = ("workflow", "handle", "params", "outputs", "checkpoint")
         response = await self._request("GET", f"{TASK}/inputs", None, timeout_s, *fields)
         return Inputs(
             workflow=response["workflow"],
             handle=response["handle"],
-            project=response["project"],
             params=response["params"],
             outputs=response["outputs"],
             checkpoint=_encode_json(response["checkpoint"]),

@@ -34,7 +34,6 @@ class Inputs(NamedTuple):
 
     workflow: int
     handle: str
-    project: str
     params: dict[str, Any]
     outputs: dict[str, dict[str, Any]]  # task -> name -> value (fan-outs: a list in item order)
     checkpoint: str  # the last checkpoint of earlier attempts as JSON, or "" if they saved none

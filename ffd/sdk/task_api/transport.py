@@ -143,7 +143,6 @@ class Transport:
         return Inputs(
             workflow=response.workflow,
             handle=response.handle,
-            project=response.project,
             params=json.loads(response.params_json or b"{}"),
             outputs=json.loads(response.outputs_json or b"{}"),
             checkpoint=str(response.checkpoint_json, "utf-8"),

@@ -25,9 +25,6 @@ from typing import NamedTuple
 from ffd.core.pages import Check, HolderPage
 from ffd.core.quota.admission import QuotaBlock, spent_budget
 from ffd.core.resources import GPUS_PER_USER, MODEL_PREFIX
-from ffd.core.scheduler.backfill import (
-    Reservation,
-)
 from ffd.core.scheduler.fit.feasibility import needs_new_nodes
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes
 from ffd.core.scheduler.pending_item import PendingItem, Visibility
@@ -69,7 +66,6 @@ class CheckResults(NamedTuple):
         reason: The name of the check that best explains the wait, or "" if all checks pass.
         ahead: The work ahead of the item in the queue, or None if the position was not computed.
         holders: The attempts that are using resources that the item needs.
-        reservation: The item's reservation, or a forecast of the reservation that it would get.
         start_at_ms: The start time that the checks mention, or 0.
         is_lower_bound: Whether `start_at_ms` is only the earliest possible start.
         findings: The facts behind the checks' texts, from which the answer of `ffd why` is built.
@@ -79,7 +75,6 @@ class CheckResults(NamedTuple):
     reason: str
     ahead: QueuePosition | None
     holders: tuple[HolderPage, ...]
-    reservation: Reservation | None
     start_at_ms: int = 0
     is_lower_bound: bool = False
     findings: Findings = Findings()
@@ -177,16 +172,7 @@ def _run_checks(exam: Examination) -> CheckResults:
     if not state.ready_queue.journal.is_open and not exam.is_brief:
         state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
     reason, start = _reason(checks), exam.start
-    return CheckResults(
-        tuple(checks),
-        reason,
-        ahead,
-        exam.holders,
-        exam.reservation,
-        start.at_ms,
-        start.is_lower_bound,
-        exam.findings,
-    )
+    return CheckResults(tuple(checks), reason, ahead, exam.holders, start.at_ms, start.is_lower_bound, exam.findings)
 
 
 def _reason(checks: list[Check]) -> str:
