@@ -118,14 +118,15 @@ def routes() -> str:
 
 def events() -> str:
     """Render the event reference: the introduction, followed by tables of event types and their fields."""
-    from ffd.views.public_events import FIELDS, FORMS
+    from ffd.views.public_events import FORMS
 
     lines = [(PARTS / "events.md").read_text(), "## Types", "", "| Type | Description | `data` |", "|---|---|---|"]
     forms = [form for form in FORMS.values() if form is not None]
     lines += [f"| `{form.type}` | {form.meaning} | {', '.join(f'`{name}`' for name in form.data)} |" for form in forms]
-    assert set(FIELDS) == {name for form in forms for name in form.data}, "FIELDS must match the event data fields"
-    lines += ["", "## Fields of `data`", "", "| Field | Description |", "|---|---|"]
-    return "\n".join(lines + [f"| `{name}` | {meaning} |" for name, meaning in FIELDS.items()]) + "\n"
+    fields = (PARTS / "event_fields.md").read_text()
+    described = set(re.findall(r"^\| `(\w+)` \|", fields, re.MULTILINE))
+    assert described == {name for form in forms for name in form.data}, "parts/event_fields.md must list each field"
+    return "\n".join([*lines, "", fields])
 
 
 # ------------------------------------------------------------------------------------------------------------- gRPC

@@ -8,7 +8,8 @@ Internal events can change between releases, but public names and meanings stay 
         "attempt": 1, "data": {"places": [{"node": "n1", "gpus": [0, 1]}]}, ...}
 
 Adding types and fields is always allowed. To remove or change one, add a new version and keep producing the old
-version. `docs/reference/events.md` is generated from the tables here, and `api.access` decides who may see an event.
+version. `docs/reference/events.md` is generated from `FORMS` and `docs/reference/parts/event_fields.md`, which
+describes each field. `api.access` decides who may see an event.
 """
 
 from collections.abc import Callable, Mapping
@@ -429,87 +430,3 @@ FORMS: Mapping[type, Form | None] = {
     ev.WorkflowForgotten: None,
     ev.UsageNoted: None,
 }  # fmt: skip
-
-# The description of each `data` field of `FORMS`, for the event reference.
-FIELDS: Mapping[str, str] = {
-    "after": "the handle of the run that must succeed first",
-    "after_state": "`running`, `failed`, `cancelled` or `succeeded`; `released` if a user has ended the wait",
-    "awaited": "the handles of the runs that have yet to succeed",
-    "description": "the new description; empty if the submitted one applies again",
-    "tag": "the tag, such as `prod`",
-    "previous": "the handle of the run that had the tag; empty if none had",
-    "artifacts": "the `uri`, `size` and `sha256` of each stored artifact, by name",
-    "action": "what the user did with the schedule",
-    "approvers": "the users (`user:NAME`) and groups (`group:NAME`) that may approve the task, besides administrators",
-    "by": "the user who requested the change; empty if it was automatic",
-    "cause": "an object with `kind` and, if known, [`reason`](stops.md#reasons), `message`, `rank`, `exit_code`,"
-    " `signal`, `tail` (the last lines of the log), `tail_rank` (if that log is not the one of `rank`), `lost_input`,"
-    " [`hang`](../how-to/stacks.md#the-rank-that-the-gang-waited-for),"
-    " and the `task`, `item`, `attempt` and `node` where it happened",
-    "budget_gpu_hours": "the GPU-hours that the tenant may use in each period; in `tenant.budget_reached`, with any"
-    " extra hours",
-    "checkpoint": "the checkpoint value that the task saved",
-    "code": "the SHA-256 digest of the code snapshot",
-    "doubt": "its stable `kind`, its `text`, and the `task` and `items` that it concerns, which are empty for all",
-    "drain_at_ms": "when the drain begins",
-    "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
-    "extra_gpu_hours": "the GPU-hours that were granted in addition, until the period ends",
-    "gone": "names of the removed nodes",
-    "gpus": "indices of the affected GPUs; absent if the event concerns the whole node",
-    "grace_ms": "how long the attempt has to stop before it is killed",
-    "has_implicit_subprojects": "whether users may submit to sub-projects that no operator has configured",
-    "has_user_fair_share": "whether each user of a project gets an equal share",
-    "is_draining": "whether the tasks running on the node are also stopped",
-    "is_enabled": "whether the tenant can start new work",
-    "is_infra": "whether this was an infrastructure failure, which does not count against the task's retries",
-    "is_mended": "whether the retry uses an updated workflow file",
-    "is_paused": "whether the task waits until its workflow is resumed",
-    "is_preempting": "whether tasks with `checkpoint` are preempted when the budget is spent",
-    "item_count": "number of items",
-    "items": "the fan-out items that run again, as objects with `task` and `item`",
-    "kind": "the type of failure, with the same values as `cause.kind`, or the kind of a node's problem",
-    "labels": "labels of the workflow",
-    "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
-    "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
-    "lost_ms": "how long a preempted attempt had worked since its last known checkpoint",
-    "max_priority": "the highest priority that the tenant's workflows can have",
-    "max_run_ms": "the longest time that one of the tenant's attempts may run; 0 means no limit",
-    "metrics": "the progress and metrics that the task reported last, by name",
-    "node": "name of the node",
-    "node_count": "number of nodes after the change",
-    "nodes": "names of the added or changed nodes",
-    "origin": "the attempt that produced the cached result: `ref` (for use in commands), `workflow_id`, `task`, `item`"
-    " (for a fan-out), `attempt` and `ended_at_ms`",
-    "outcome": "why the schedule started no run",
-    "outputs": "outputs by name",
-    "owner": "in every event of a run, its submitter; for a schedule, the user in whose name it starts runs",
-    "params": "parameters by name",
-    "parent": "path of the new parent tenant",
-    "percent": "the threshold that was reached: 80 or 100",
-    "period_end_at_ms": "when the budget's week or month ends",
-    "place": "the replica's `node` and GPUs, in the same format as an entry of `places`",
-    "places": "one object per replica, in rank order, with `node`, `gpus` (indices), `gpu_share` (for a fractional GPU)"
-    " and `mig_slices`",
-    "priority": "the workflow's priority, from 0 to 1000; higher runs first within a project",
-    "quota": "`nominal`, `borrow_max` and `lend_max`; GPUs and CPUs can be fractional, and sizes are in bytes",
-    "rank": "index of the replica in its gang, starting at 0",
-    "reason": "a human-readable reason; in `item.needs_attention`, one of `no_progress`, `nan`, `repeated_steps`,"
-    " `slow_restart`, `no_step`, `failed_reader`, `no_match`, `unprotected` and `budget`",
-    "removed_tasks": "the tasks of the sub-workflow copies that the retry discards",
-    "resource": "name of the resource",
-    "retry_at_ms": "the earliest time at which the item can run again",
-    "round": "a counter that starts at 1 and increases with each manual retry",
-    "schedule": "name of the schedule",
-    "skip_finally": "whether the `finally` tasks are also cancelled",
-    "state": "succeeded, failed, cancelled, or (for tasks only) skipped",
-    "subworkflows": "the tasks with `use` whose lists became known",
-    "tasks": "the tasks that a retry runs again from the beginning, or that new sub-workflow copies add",
-    "tenant": "path of the tenant; empty for the root",
-    "ttl_ms": "how long the workflow is kept after its end",
-    "since_at_ms": "the time at which the problem began",
-    "until_at_ms": "the time at which the quarantine or rest ends",
-    "used_gpu_hours": "the GPU-hours that the tenant has used in the period",
-    "without": "the nodes that the task avoids from now on",
-    "weight": "the tenant's fair-share weight relative to its siblings",
-    "warning": "a problem that did not fail the task",
-}
