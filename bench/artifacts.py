@@ -61,8 +61,6 @@ def time_run(server: Daemon, directory: Path, tasks: dict[str, Any]) -> float:
 
 
 def medians(measure: Callable[..., float], build: Callable[[bool], object], rounds: int) -> list[float]:
-    measure: Callable[[dict[str, Any]], float], build: Callable[[bool], dict[str, Any]], rounds: int
-) -> list[float]:
     """Return the median times without and with artifacts. The first round warms up."""
     times = [[measure(build(has_artifacts)) for has_artifacts in (False, True)] for _ in range(rounds + 1)]
     return [statistics.median(each) for each in zip(*times[1:], strict=True)]

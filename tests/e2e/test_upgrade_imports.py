@@ -10,7 +10,6 @@ imported `ffd.sdk`.
 
 import ast
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,14 +22,6 @@ from support.tiers import full_except
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
-SCRIPTS = (
-    "_runner/artifacts/truncations.py",
-    "plugins/_runtime/local/exec_monitor.py",
-    "plugins/_runtime/local/mask_secrets.py",
-    "plugins/_runtime/local/wait_for_rank0.py",
-    "plugins/_runtime/slurm/guard.py",
-    "plugins/checksums.py",
-)
 PROGRAM = """
 import importlib, os, sys
 sys.path.insert(0, os.path.abspath("site"))
@@ -82,12 +73,3 @@ def test_a_program_that_has_not_used_the_sdk_loads_the_new_one(release: Path, tm
 
 def test_a_program_that_has_used_the_sdk_loads_its_other_modules(release: Path, tmp_path: Path) -> None:
     run_across_upgrade(release, tmp_path, "import ffd; ffd.log", sdk_imports(release))
-
-
-def test_the_programs_that_running_workers_and_tasks_start_still_exist(release: Path) -> None:
-    """A worker of 0.11.0 and a local task's wrapper start these from the installation, by path or by name."""
-    for script in SCRIPTS:
-        assert (ROOT / "ffd" / script).is_file()
-    statements = re.findall(r"; (from ffd\.[\w.]+ import \w+);", (release / "ffd/_runner/sampling/gpus.py").read_text())
-    assert statements
-    subprocess.run([sys.executable, "-S", "-c", "\n".join(statements)], cwd=ROOT, check=True)

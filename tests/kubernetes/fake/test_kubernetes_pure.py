@@ -18,6 +18,7 @@ from support.kubernetes.launches import (
     exited,
     expanded,
     make_launch,
+    on_this_machine,
     status_unknown,
 )
 
@@ -422,7 +423,7 @@ def outputs_of(launch: Launch, directory: Path) -> Outputs:
     for entry in container["env"]:
         env[entry["name"]] = str(output) if entry["name"] == "FFD_OUTPUT" else expanded(entry["value"], env)
     command = [expanded(arg, env) for arg in command_of(container)]
-    subprocess.run(command, env={"PATH": "/usr/bin:/bin", **env}, cwd=directory, check=False)
+    subprocess.run(on_this_machine(command), env={"PATH": "/usr/bin:/bin", **env}, cwd=directory, check=False)
     return parse_outputs(output.read_bytes())
 
 

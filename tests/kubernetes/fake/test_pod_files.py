@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 from support.kubernetes.containers import container_of
+from support.kubernetes.launches import on_this_machine
 
 from ffd.core.effects import Artifact
 from ffd.core.model import AttemptId
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.process
 def run(volume: Path, cwd: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
     command, env = container_of(volume, **fields)
     env = {"TEXT": "image"} | env | {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(volume / "output")}
-    return subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
+    return subprocess.run(on_this_machine(command), cwd=cwd, env=env, capture_output=True, text=True, check=False)
 
 
 def test_file_on_a_volume_is_replaced_only_if_ffd_wrote_it(tmp_path: Path) -> None:

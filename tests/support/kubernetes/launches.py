@@ -1,14 +1,18 @@
 """Build launches and pod statuses without a cluster."""
 
 import json
+import sys
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
+import ffd
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import SPOOL
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins._runtime.kubernetes.manifest.sidecar import PYTHON, SPOOL
 from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
@@ -27,6 +31,12 @@ def command_of(container: dict[str, Any]) -> list[str]:
     """Return the command that a task's container runs under the relay."""
     words = container.get("args") or container["command"]
     return words[words.index(SPOOL) + 2 :]
+
+
+def on_this_machine(command: list[str]) -> list[str]:
+    """Return a container's command with this Python and this checkout in place of the pod's own."""
+    paths = {PYTHON: sys.executable, f"{SDK_DIR}/sdk.zip": str(Path(ffd.__file__).parents[1])}
+    return [paths.get(word, word) for word in command]
 
 
 def classify(
