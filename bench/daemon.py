@@ -17,7 +17,7 @@ import anyio
 from ffd.client.client import Client
 from ffd.core.pages import EventPage
 from ffd.errors import FfdError
-from ffd.plugins._runtime.local.supervisor import LOCK
+from ffd.plugins.runtime.local.supervisor import LOCK
 
 WARMUP_PAUSE_S = 1.0  # Idle time after a warm-up run, during which the daemon preallocates files.
 

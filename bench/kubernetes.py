@@ -29,8 +29,8 @@ from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 

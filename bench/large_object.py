@@ -25,7 +25,7 @@ from support.servers.one_object import OneObject
 RELEASE_0_6_0 = "701335bd"
 TARGET_SPEEDUP = 5
 URI = "s3://bucket/weights"
-COPIER = "from ffd._runner.s3.copier import main; main(); print(); print(open('/proc/self/status').read())"
+COPIER = "from ffd.runner.s3.copier import main; main(); print(); print(open('/proc/self/status').read())"
 
 
 def copy(source: Path, server: OneObject, path: Path, *, is_upload: bool) -> tuple[float, int]:

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from unittest import mock
 
-from ffd._portable import progress_bars
-from ffd.plugins._runtime.local import log_pipes
+from ffd.plugins.runtime.local import log_pipes
+from ffd.portable import progress_bars
 
 WRITES_COUNT = 30_000
 ROUNDS_COUNT = 3

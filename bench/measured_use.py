@@ -22,7 +22,7 @@ sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
 from support.sampling import nvml_stand_in
 
-RELAY = "import sys; sys.path.append(%r); from ffd._runner.sidecar import relay; %s; relay.main(sys.argv[1:])"
+RELAY = "import sys; sys.path.append(%r); from ffd.runner.sidecar import relay; %s; relay.main(sys.argv[1:])"
 WITHOUT_SAMPLING = "relay._sample_use = len"
 LOCAL_REPLICAS_COUNT, STARTS_COUNT = 16, 40
 SETTLE_S = 11  # until the programs have been imported and the first samples taken

@@ -23,7 +23,7 @@ from bench import peers
 from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
 from bench.task_cost import Cost, Row, Stopwatch, alternate
-from ffd.plugins._runtime.local.stops import descendants
+from ffd.plugins.runtime.local.stops import descendants
 
 CORES_COUNT = len(os.sched_getaffinity(0))
 BASELINE = "run: python m.py"

@@ -22,11 +22,11 @@ from typing import Any
 import ffd
 from bench.table import show, verdict
 from ffd.client.client import Client
-from ffd.plugins._runtime.kubernetes.client.api import Api
-from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
-from ffd.plugins._runtime.kubernetes.pod_client import STRATEGIC_PATCH
+from ffd.plugins.runtime.kubernetes.client.api import Api
+from ffd.plugins.runtime.kubernetes.client.kubeconfig import find_access
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.client.reflector import Reflector
+from ffd.plugins.runtime.kubernetes.pod_client import STRATEGIC_PATCH
 
 ROOT = Path(ffd.__file__).parents[1]
 sys.path.append(str(ROOT / "tests"))

@@ -30,8 +30,8 @@ from aiohttp import web
 from bench.daemon import Daemon, document, scratch
 from bench.kubernetes import WAIT, FakeNodes, Json, Life
 from bench.table import show, verdict
-from ffd._runner.sidecar import shipper
 from ffd.client.client import Client
+from ffd.runner.sidecar import shipper
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 

@@ -18,7 +18,7 @@ from support.servers.slurm import ACCOUNTING
 from support.slurm.slurm_user import User, slurm_user, until
 
 from bench.table import show, verdict
-from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins.runtime.slurm.settings import SlurmSettings
 
 TRAINING_S = 30
 

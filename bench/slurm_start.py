@@ -15,7 +15,7 @@ from support.servers.slurm import mixed_gpus
 from support.slurm.slurm_user import User, slurm_user, until
 
 from bench.table import show, verdict
-from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins.runtime.slurm.settings import SlurmSettings
 
 TASKS_COUNT = 4
 CYCLE_S = 2  # the test cluster's `bf_interval`

@@ -19,7 +19,7 @@ from bench.table import show
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.local.runtime import LocalRuntime
+from ffd.plugins.runtime.local.runtime import LocalRuntime
 
 ROUNDS, PER_ROUND, CONCURRENCY = 20, 16, 16
 

@@ -18,9 +18,9 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, cast
 
-from ffd._runner.daemon_link import MAX_POLL_S, WAIT_S
 from ffd.api.auth.authz import TokenMinter
 from ffd.core.model import AttemptId
+from ffd.runner.daemon_link import MAX_POLL_S, WAIT_S
 from ffd.sdk.context import read_env
 from ffd.sdk.reporting.points import PointBuffer
 from ffd.sdk.retry import SystemClock

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from bench.daemon import own_cpu_s
 from bench.table import verdict
-from ffd.plugins._runtime.local.stops import descendants
+from ffd.plugins.runtime.local.stops import descendants
 
 REPETITIONS = 9
 BASELINE, FFD = "baseline", "ffd"

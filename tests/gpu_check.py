@@ -24,8 +24,8 @@ from support.gpus.stand_in_machine import StandInMachine
 
 from ffd import __version__
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.local.gpus.driver import Driver
-from ffd.plugins._runtime.local.host.machine import SMI
+from ffd.plugins.runtime.local.gpus.driver import Driver
+from ffd.plugins.runtime.local.host.machine import SMI
 
 PROGRAM = str(Path(__file__).resolve().parent / "support/gpus/cuda_program.py")
 HANGING_PROGRAM = str(Path(__file__).resolve().parent / "support/hanging_training.py")

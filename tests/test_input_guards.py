@@ -10,7 +10,7 @@ from ffd.compiler.source import compile_source
 from ffd.core.expr import ExprError
 from ffd.errors import PluginError
 from ffd.host.config import extensions
-from ffd.plugins._runtime.exit_report import read_outputs
+from ffd.plugins.runtime.exit_report import read_outputs
 
 
 def test_two_packages_cannot_define_the_same_plugin(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from ffd._portable import process_tree
+from ffd.portable import process_tree
 
 FIRST_REUSED_PID = 300
 PARENTS = {"wrapper": "wrapper", "helper": "wrapper", "shell": "wrapper", "train": "shell", "worker": "train"}

@@ -5,7 +5,7 @@ from itertools import product
 from support.e2e.releases import RELEASES
 
 import ffd
-from ffd._portable.versions import is_older
+from ffd.portable.versions import is_older
 
 
 def test_versions_are_ordered_by_their_numbers():

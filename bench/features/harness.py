@@ -20,8 +20,8 @@ from bench.task_cost import process_cpu_s
 from ffd.cli.main import main as command_line
 from ffd.client.client import Client
 from ffd.errors import FfdError
-from ffd.plugins._runtime.local.stops import descendants
 from ffd.plugins.auth.tokens import digest
+from ffd.plugins.runtime.local.stops import descendants
 
 READS_COUNT = 3
 BATCH_COUNT = 500

@@ -9,7 +9,7 @@ from bench.kubernetes import PODS, Json
 from bench.pod_cost.cluster import Cluster
 from bench.pod_cost.nodes import LONG, SHORT
 from ffd.client.client import Client
-from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import node_affinity
+from ffd.plugins.runtime.kubernetes.gangs.gang_ffd import node_affinity
 
 JOBS = "/apis/batch/v1/namespaces/default/jobs"
 

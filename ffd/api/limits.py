@@ -9,9 +9,9 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ffd._portable.contexts import MAX_TOKEN_CHARS
 from ffd.errors import Refusal
 from ffd.host.config.limits import PAGE_COUNT, Limits
+from ffd.portable.contexts import MAX_TOKEN_CHARS
 
 ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
 MAX_AWAITED_RUNS = 100

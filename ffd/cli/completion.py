@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 import click
 from click.shell_completion import CompletionItem
 
-from ffd._portable.local_daemon import has_state, is_listening
 from ffd.cli.session import Session
 from ffd.errors import FfdError
 from ffd.plugins.store.sqlite.run_names import read_run_names
+from ffd.portable.local_daemon import has_state, is_listening
 
 if TYPE_CHECKING:
-    from ffd._portable.contexts import Config
     from ffd.client.client import Client
     from ffd.core.pages import WorkflowPage
+    from ffd.portable.contexts import Config
 
 RUNS_COUNT = 200
 TIMEOUT_S = 3.0

@@ -4,10 +4,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ffd._portable import contexts
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.session import Session
 from ffd.cli.settings_file import read_settings, with_personal_defaults
+from ffd.portable import contexts
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import Settings
@@ -48,7 +48,7 @@ def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> 
 def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
     import msgspec
 
-    from ffd._portable.contexts import state_address
+    from ffd.portable.contexts import state_address
 
     daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
     state = session.config.state

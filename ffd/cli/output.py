@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 import click
 
-from ffd._portable.subworkflow_files import as_text
 from ffd.display import terminal
 from ffd.display.document import to_yaml
+from ffd.portable.subworkflow_files import as_text
 
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
 OBJECT_FORMATS = ("text", "json", "jsonl", "yaml", "name")

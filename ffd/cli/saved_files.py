@@ -10,7 +10,7 @@ from ffd.plugins.interfaces.task_files import FileRequest
 from ffd.plugins.support.runtime_history import Period, period_of
 
 if TYPE_CHECKING:
-    from ffd.plugins._runtime.local.files.file_copy import LocalSender
+    from ffd.plugins.runtime.local.files.file_copy import LocalSender
 
 
 class SavedFiles(NamedTuple):
@@ -20,7 +20,7 @@ class SavedFiles(NamedTuple):
     periods: list[Period]
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[LocalSender]:
-        from ffd.plugins._runtime.local.files.file_copy import LocalFiles  # Other readers need no runtime.
+        from ffd.plugins.runtime.local.files.file_copy import LocalFiles  # Other readers need no runtime.
 
         root = period_of(self.periods, request.launch.attempt.workflow).runs_dir or self.runs_dir
         return LocalFiles(root, None).send_files(request)

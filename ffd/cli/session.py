@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ffd._portable import contexts
 from ffd.errors import FfdError, Unavailable
+from ffd.portable import contexts
 
 if TYPE_CHECKING:
     from ffd.client.client import Client

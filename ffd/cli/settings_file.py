@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from ffd._portable.user_files import CONFIG_BYTES, read_limited
 from ffd.errors import Refusal
+from ffd.portable.user_files import CONFIG_BYTES, read_limited
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import Settings

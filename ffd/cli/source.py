@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd._portable.subworkflow_files import used_files
-from ffd._portable.user_files import read_limited, read_stream
 from ffd.cli import exit_codes
 from ffd.core.text import counted
 from ffd.display import terminal
 from ffd.errors import Refusal
+from ffd.portable.subworkflow_files import used_files
+from ffd.portable.user_files import read_limited, read_stream
 
 if TYPE_CHECKING:
     from ffd.compiler import Fault

@@ -26,10 +26,10 @@ from h2.settings import SettingCodes
 from hpack import Encoder
 from hyperframe.frame import GoAwayFrame
 
-from ffd._portable import async_tcp, tcp
-from ffd._portable.addresses import Endpoint, forward_proxy
-from ffd._portable.contexts import add_authority
-from ffd._portable.tls import default_context
+from ffd.portable import async_tcp, tcp
+from ffd.portable.addresses import Endpoint, forward_proxy
+from ffd.portable.contexts import add_authority
+from ffd.portable.tls import default_context
 from ffd.protocol import heartbeats
 from ffd.protocol.address import Address
 from ffd.protocol.problem import DetailsCodec

@@ -4,13 +4,13 @@ import builtins
 import secrets
 from collections.abc import Mapping, Sequence
 
-from ffd._portable.versions import is_older
 from ffd.client.connection import Connection
 from ffd.client.proxy_errors import NotRouted
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Rows
 from ffd.core.pages import MIN_IDLE_MS, DaemonPage, DrainPage, GpuPage, IdleReport, NodeDetail, NodePage, QueuePage
 from ffd.errors import Refusal, Unavailable
+from ffd.portable.versions import is_older
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
 from ffd.proto.ffd.v1.cluster_grpc import ClusterStub
 from ffd.protocol.codec import from_proto

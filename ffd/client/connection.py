@@ -24,9 +24,6 @@ from grpclib.events import RecvInitialMetadata, listen
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from h2.exceptions import H2Error
 
-from ffd._portable import address_order, tcp
-from ffd._portable.addresses import canonical_address
-from ffd._portable.credentials import TokenSource
 from ffd.client.channel import (
     DaemonChannel,
     PeerSilent,
@@ -38,6 +35,9 @@ from ffd.client.channel import (
 )
 from ffd.client.proxy_errors import NotRouted, proxy_error
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
+from ffd.portable import address_order, tcp
+from ffd.portable.addresses import canonical_address
+from ffd.portable.credentials import TokenSource
 from ffd.protocol import heartbeats, notes
 from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import from_grpc

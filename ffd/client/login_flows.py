@@ -15,10 +15,10 @@ from socketserver import ThreadingTCPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from ffd._portable import oauth
-from ffd._portable.credentials import Login
 from ffd.client.connection import Connection
 from ffd.errors import Refusal, Unavailable
+from ffd.portable import oauth
+from ffd.portable.credentials import Login
 from ffd.proto.ffd.v1.login_grpc import LoginStub
 from ffd.proto.ffd.v1.login_pb2 import Provider, ProvidersRequest
 from ffd.protocol.address import Address

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from ffd._portable.task_fields import PYTHON_LABEL
 from ffd.compiler.cache import check_caches
 from ffd.compiler.checkpoints.per_item import separate_item_checkpoints
 from ffd.compiler.checkpoints.readers import link_readers
@@ -56,6 +55,7 @@ from ffd.core.spec_rules.scalars import (
     ttl_ms,
 )
 from ffd.core.text import quote
+from ffd.portable.task_fields import PYTHON_LABEL
 
 PROJECT_LEVELS = 8
 _DEFAULT_PRIORITY = 500

@@ -1,9 +1,9 @@
-"""Merge `defaults` into each task before the tasks are validated. `ffd._portable.task_fields` has the rule."""
+"""Merge `defaults` into each task before the tasks are validated. `ffd.portable.task_fields` has the rule."""
 
 from typing import Any
 
-from ffd._portable.task_fields import merge_fields
 from ffd.compiler.sbatch import EXCLUDED_FIELDS
+from ffd.portable.task_fields import merge_fields
 
 _ACTIONS = ("run", "command", "call", "sbatch")
 _ACTION_FIELDS = (*_ACTIONS, "args", "with")

@@ -7,7 +7,7 @@ This becomes two tasks. The *resolver* needs no GPUs and is cached, so it runs a
     python_env: has the request, the `python` field as JSON; the lock file is the stored artifact `lock`
     train:      needs python_env; has the lock, the URI and checksum of that artifact
 
-The task wrapper acts on both (see `ffd._runner.python_env.setup`). Between `read_python` and `add_resolvers`,
+The task wrapper acts on both (see `ffd.runner.python_env.setup`). Between `read_python` and `add_resolvers`,
 `train` carries the request itself, so that the tasks of all sub-workflows can share one resolver.
 """
 
@@ -48,7 +48,7 @@ from ffd.core.spec import (
 from ffd.core.spec_rules.scalars import is_file_path
 from ffd.core.text import quote
 
-LOCK_PATH = "$FFD_SPOOL_DIR/python-lock.txt"  # where `ffd._runner.python_env.setup` writes the lock
+LOCK_PATH = "$FFD_SPOOL_DIR/python-lock.txt"  # where `ffd.runner.python_env.setup` writes the lock
 REQUIREMENTS_COUNT, REQUIREMENT_CHARS = 200, 500  # for a list; longer requirements belong in a file
 ARCHITECTURE_LABEL = "kubernetes.io/arch"
 # The variables of a task that affect which interpreter and packages uv finds.

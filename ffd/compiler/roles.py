@@ -23,7 +23,6 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd._portable.task_fields import merge_fields
 from ffd.compiler.diagnostics import Path
 from ffd.compiler.expansion import Budget, has_path
 from ffd.compiler.mistakes.distributed import warn_of_split_ray_cluster
@@ -34,6 +33,7 @@ from ffd.core.roles import join_roles
 from ffd.core.spec import Gang, GangRole, Probe, RoleProgram, Task, Template
 from ffd.core.spec_rules.scalars import InvalidScalar, check_name, duration_ms
 from ffd.core.text import quote
+from ffd.portable.task_fields import merge_fields
 
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role

@@ -79,10 +79,10 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     read_checkpoint: tuple[str, ...] = ()  # the path and digest of the checkpoint that is the item's value
     submitter: str = ""  # with `each`, who submitted the run
     later_commands: dict[str, tuple[str, str]] = {}  # with `code`, downstream task -> its `workdir` and command
-    split_data: dict[str, str] = {}  # a data directory in the copy -> its original (see `_runner.new_data`)
+    split_data: dict[str, str] = {}  # a data directory in the copy -> its original (see `runner.new_data`)
     items_count: int = 0  # with `split_data`, the number of the task's items
     unlaunched_items: tuple[int, ...] = ()  # with `split_data`, those that ended without running, such as cache hits
-    is_python_task: bool = False  # it calls a function of a Python workflow (see `_runner.function_files`)
+    is_python_task: bool = False  # it calls a function of a Python workflow (see `runner.function_files`)
     implicit_artifact: str = ""  # the name in `stored` that ffd added to a one-line job, which need not write any file
     stores_unsaved: bool = False  # with `is_python_task`, a pod stores the files that the function did not return
 

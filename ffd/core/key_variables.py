@@ -20,10 +20,10 @@ _KEY_NAME: Final = re.compile(  # Group 1 has the endings that always mean a cre
 )
 _ADDRESS_NAME: Final = re.compile(r".*(?:URL|URI|DSN|PROXY|ENDPOINT|FIND_LINKS|MIRROR)|UV_\w*INDEX", re.IGNORECASE)
 # A password, or a token in place of the user's name: long, and with a digit or a capital, unlike `our-organization`.
-# `_portable.masker`, which the core cannot import, has the same pattern.
+# `portable.masker`, which the core cannot import, has the same pattern.
 _URL_PASSWORD: Final = re.compile(r"://[^\s/:]*:([^\s/]+)@|https?://(?=[a-z._-]*[A-Z0-9])([\w.=-]{16,}):?@")
 # Under any other name, these have no login: `docker://python:3.12@sha256:…`, `http://db:80,me@lab` and `://me:$PASS@`.
-# `_portable.credential_files` has the same pattern.
+# `portable.credential_files` has the same pattern.
 _URL_LOGIN: Final = re.compile(
     r"""://[^\s/:]*:(?!\$|\d+[?#,;"'])[^\s/]+@(?!sha256:)|https?://(?=[a-z._-]*[A-Z0-9])[\w.=-]{16,}:?@"""
 )

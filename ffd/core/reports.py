@@ -89,8 +89,8 @@ class CheckpointsScanned(Report, frozen=True, gc=False):
     attempt: AttemptId
     found: KeptCheckpoint | None = None
     is_rescan: bool = False  # the checkpoint was there before the program started
-    is_rolled_back: bool = False  # see `ffd._runner.kept.rollbacks`
-    eviction_reason: str = ""  # set if the wrapper has deleted its links (`ffd._runner.kept.space`)
+    is_rolled_back: bool = False  # see `ffd.runner.kept.rollbacks`
+    eviction_reason: str = ""  # set if the wrapper has deleted its links (`ffd.runner.kept.space`)
 
 
 class JobSubmitted(Report, frozen=True, gc=False):

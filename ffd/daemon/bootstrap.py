@@ -23,7 +23,6 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from ffd._portable.buckets import BUCKET_SCHEMES, split_uri
 from ffd.api.auth.authz import TokenMinter
 from ffd.api.connections.listen import Tls
 from ffd.api.engine import Engine
@@ -53,6 +52,7 @@ from ffd.plugins.interfaces.store_snapshots import snapshot_of
 from ffd.plugins.ports import Auth, Capabilities, Head, Store
 from ffd.plugins.secrets.keys import SECRET_KEYS_FILE, KeyFile
 from ffd.plugins.support.local_capabilities import local_capabilities
+from ffd.portable.buckets import BUCKET_SCHEMES, split_uri
 from ffd.protocol.address import default_address, default_state_dir, state_address
 from ffd.protocol.advertised import advertised_address, default_listener
 

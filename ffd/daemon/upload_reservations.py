@@ -9,7 +9,7 @@ With 100 GB free, on the disk or in the project's quota:
 
 A reservation counts in full until it is released, although the free space shrinks meanwhile. That can make another
 upload wait, but never refuses it. Reservations are kept only in memory.
-`ffd._runner.artifacts.room` is the task's side.
+`ffd.runner.artifacts.room` is the task's side.
 """
 
 import asyncio

@@ -11,8 +11,8 @@ import time
 import unicodedata
 from typing import TextIO
 
-from ffd._portable.byte_size import size as size
 from ffd.core.text import short_duration
+from ffd.portable.byte_size import size as size
 
 # Unsafe characters are C0 controls (except newline and tab), DEL, C1 controls, characters that reorder or hide text,
 # and lone surrogates.

@@ -14,7 +14,7 @@ The processes of a replica append to one log just before each access, so a fork,
     import yaml                 p       /site/yaml      1700000000000000000     an installed top-level module, and when
 
 A name is relative if the file is in the *project*: the submit directory or the copy of the snapshot.
-`plugins._runtime.recorded_reads` sets up the recording and reads the log.
+`plugins.runtime.recorded_reads` sets up the recording and reads the log.
 
 A copy of this file runs as each process starts, on Python 3.8 or newer. It must be quick to import, and not import ffd.
 """

@@ -18,7 +18,7 @@ import msgspec
 from ffd.errors import WrongSettings
 from ffd.host.atomic_file import replace_file
 
-PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "_runner", "_portable")
+PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "runner", "portable")
 LEFT_OUT = (
     "__pycache__",
     "transport.py",  # gRPC needs dependencies and generated code, so copies use HTTP
@@ -33,13 +33,13 @@ STRING_OR_COMMENT = re.compile(rb"""(("{3}|'{3}|"|')(?:\\.|[^\\])*?\2)|[ ]*+#[^\
 UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without a look at its source (PEP 552)
 # The files that a task's processes commonly import as they start. The bytecode of all files would fill a ConfigMap.
 PRECOMPILED = re.compile(
-    r"errors|.*/__init__|_portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
-    r"|_portable/address_order|_portable/masker|_portable/non_finite|_portable/report_lines"
-    r"|_portable/progress_bars|_portable/tcp|_portable/work_queue"
-    r"|_runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
-    r"|_runner/artifacts/(failure_store|earlier_\w+|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
-    r"|_portable/(checksums|logs_and_caches)"
-    r"|_runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
+    r"errors|.*/__init__|portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
+    r"|portable/address_order|portable/masker|portable/non_finite|portable/report_lines"
+    r"|portable/progress_bars|portable/tcp|portable/work_queue"
+    r"|runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
+    r"|runner/artifacts/(failure_store|earlier_\w+|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
+    r"|portable/(checksums|logs_and_caches)"
+    r"|runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
     r"|sdk/(call|context|errors|pinning|retry|target|task|values|task_api/(files|lines|masking|session|stop))"
     r"|sdk/(blob_store/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"
     r"|sdk/(snapshots/(archive|import_path)|results/(artifacts|stored_input))"
@@ -51,7 +51,7 @@ def sdk_files() -> dict[str, bytes]:
     package_dir = Path(__file__).parents[1]
     # A part is a package or a single file. For a file, `rglob` finds nothing.
     paths = [path for name in PARTS for path in sorted((package_dir / name).rglob("*.py")) or [package_dir / name]]
-    paths += [path for name in ("_runner", "_portable") for path in sorted((package_dir / name).rglob("*.sh"))]
+    paths += [path for name in ("runner", "portable") for path in sorted((package_dir / name).rglob("*.sh"))]
     paths = [path for path in paths if path.name not in LEFT_OUT and path.parent.name not in LEFT_OUT]
     own = {str(path.relative_to(package_dir)): path.read_bytes() for path in paths}
     return own | _tomli_files()

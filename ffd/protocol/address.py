@@ -1,6 +1,6 @@
 """Parse daemon addresses such as `unix:PATH`, `grpc://HOST:PORT` and `https://HOST:PORT`.
 
-This module also re-exports the functions in `ffd._portable.contexts` that find the default address and state directory.
+This module also re-exports the functions in `ffd.portable.contexts` that find the default address and state directory.
 """
 
 import ipaddress
@@ -11,9 +11,9 @@ from typing import Literal
 
 import msgspec
 
-from ffd._portable.addresses import FORMS, split_address
-from ffd._portable.contexts import default_address, default_state_dir, found_address, state_address
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.portable.addresses import FORMS, split_address
+from ffd.portable.contexts import default_address, default_state_dir, found_address, state_address
 
 __all__ = [
     "Address",

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from ffd._portable.addresses import canonical_address
 from ffd.errors import Refusal, WrongSettings
+from ffd.portable.addresses import canonical_address
 from ffd.protocol.address import parse_address
 
 

@@ -14,7 +14,7 @@ from ffd.core.text import TERMINAL_STYLE
 if TYPE_CHECKING:
     from ffd.core.pages import ItemPage, TaskPage
 
-# A runtime's report of output that never reached a log (see `plugins._runtime.lost_output`).
+# A runtime's report of output that never reached a log (see `plugins.runtime.lost_output`).
 UNWRITTEN = re.compile(r"\b(?:\d+ bytes of output were|output was) lost because /.+? could not be written")
 # By `LogChunk.dropped_reason`, the wording for a range of bytes and for a whole log. The cold store keeps ended logs.
 EXPLANATIONS = {"missing": "are missing from the cold store", "expired": "have expired", "": "were truncated"}

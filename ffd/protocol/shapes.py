@@ -111,7 +111,7 @@ class RepeatSummary(msgspec.Struct, frozen=True):
 
 
 class _NeededFile(msgspec.Struct, frozen=True):
-    """A file that a task needs in order to start. `ffd._portable.program_problems.NeededFile` describes the fields."""
+    """A file that a task needs in order to start. `ffd.portable.program_problems.NeededFile` describes the fields."""
 
     task: str
     path: str

@@ -22,11 +22,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
-from ffd._portable import contexts
-from ffd._portable.addresses import FORMS, split_address
-from ffd._portable.contexts import check_token, resolve
-from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.portable import contexts
+from ffd.portable.addresses import FORMS, split_address
+from ffd.portable.contexts import check_token, resolve
+from ffd.portable.credentials import TokenSource
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.http.http1 import BadResponse, Event, Http, Response
 from ffd.sdk.http.problems import error_of, parse_problem

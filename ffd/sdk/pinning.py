@@ -53,7 +53,7 @@ def pin_modules() -> None:
     package = os.path.dirname(directory)
     if sys.flags.isolated and sys.flags.no_site and not os.path.isdir(f"{package}/proto"):
         return  # ffd's wrappers run with `-I -S` from a copy of the standalone SDK, which no upgrade changes.
-    listings = [each for top in ("sdk", "_portable") for each in os.walk(f"{package}/{top}")]
+    listings = [each for top in ("sdk", "portable") for each in os.walk(f"{package}/{top}")]
     files = [
         f"{path[len(package) + 1 :]}/{name}" for path, _, names in listings for name in names if name.endswith(".py")
     ]

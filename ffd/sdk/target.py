@@ -6,9 +6,9 @@ unreachable or hangs, the client returns to the configured daemon, which may kno
 
 from __future__ import annotations
 
-from ffd._portable import address_order
-from ffd._portable.addresses import canonical_address, is_tls, split_address
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.portable import address_order
+from ffd.portable.addresses import canonical_address, is_tls, split_address
 from ffd.sdk.errors import Superseded
 
 # Error codes that are always retried, regardless of the response status, because the daemon may recover or fail over.

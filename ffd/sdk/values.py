@@ -7,8 +7,8 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from ffd._portable.non_finite import with_nulls
 from ffd.errors import Refusal
+from ffd.portable.non_finite import with_nulls
 from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.masking import mask_names, mask_output
 

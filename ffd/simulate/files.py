@@ -13,13 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
-from ffd._portable.user_files import read_limited, read_stream
 from ffd.compiler import DocumentLimits, Fault, render
 from ffd.compiler.decoding import read_as
 from ffd.compiler.diagnostics import Diagnostics, TooManyErrors
 from ffd.compiler.raw import Raw
 from ffd.compiler.source import Parsed, parse_source, source_lines
 from ffd.errors import Refusal
+from ffd.portable.user_files import read_limited, read_stream
 from ffd.simulate.diagnostics import FaultList, InvalidInput
 
 STDIN = "-"

@@ -29,9 +29,9 @@ from ffd.daemon.failpoints import NAMES, Crash, Failpoints
 from ffd.daemon.offline.fsck import check as fsck
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.host.config.settings import DaemonSettings, Scheduling, Settings
-from ffd.plugins._runtime.virtual.runtime import Behave, VirtualCluster, VirtualRuntime
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Credentials, Found, Head, Lease, LeaseInfo, Loaded, Reports
+from ffd.plugins.runtime.virtual.runtime import Behave, VirtualCluster, VirtualRuntime
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.testing.ledger import Ledger
 from ffd.testing.simloop import SimLoop

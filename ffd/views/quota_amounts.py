@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from ffd._portable import byte_size
 from ffd.core.quota.parsing import NO_LIMIT
 from ffd.core.resources import BYTES, GPUS_PER_USER
+from ffd.portable import byte_size
 
 if TYPE_CHECKING:
     from ffd.core.pages import QuotaPage

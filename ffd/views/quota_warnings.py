@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ffd._portable import byte_size
+from ffd.portable import byte_size
 
 if TYPE_CHECKING:
     from ffd.core.pages import QuotaPage, TenantPage

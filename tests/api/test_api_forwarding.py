@@ -11,8 +11,6 @@ from grpclib.exceptions import GRPCError
 from multidict import CIMultiDict
 from support.api.scripted import channel, served
 
-from ffd._portable.addresses import canonical_address, endpoint_of, forward_proxy
-from ffd._portable.credentials import LoginFile
 from ffd.api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
 from ffd.api.connections.listen import GRPC_SCHEMES, parse_listen_address
 from ffd.api.limits import ApiLimits
@@ -20,6 +18,8 @@ from ffd.client import connection
 from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.host.config import settings
+from ffd.portable.addresses import canonical_address, endpoint_of, forward_proxy
+from ffd.portable.credentials import LoginFile
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.address import parse_address

@@ -14,7 +14,6 @@ import pytest
 from support.api.local_daemon import daemon, ended
 from support.waiting import eventually_async
 
-from ffd._portable.masker import spellings
 from ffd.api.operations import project_secrets
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
@@ -25,6 +24,7 @@ from ffd.plugins.ports import Capabilities
 from ffd.plugins.secrets import stored
 from ffd.plugins.secrets.keys import Keyring
 from ffd.plugins.secrets.values import value_warning
+from ffd.portable.masker import spellings
 from ffd.protocol.secret_shapes import SECRET_BYTES
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]

@@ -17,15 +17,15 @@ import anyio
 import pytest
 
 import ffd
-from ffd._portable import stack_signal
 from ffd.api.operations import stack_capture
 from ffd.api.operations.stack_capture import capture
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._runtime import stack_hook
-from ffd.plugins._runtime.local.exec_process import run_in_replica
 from ffd.plugins.replica_access import Command, Output
+from ffd.plugins.runtime import stack_hook
+from ffd.plugins.runtime.local.exec_process import run_in_replica
 from ffd.plugins.support import py_spy
+from ffd.portable import stack_signal
 from ffd.protocol.stack_shapes import StackGroup
 
 pytestmark = [

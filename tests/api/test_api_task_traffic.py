@@ -15,13 +15,13 @@ import pytest
 from support.api.shared_daemon import Shared, shared_daemon
 from support.daemon.world import leader_term, pages
 
-from ffd._runner import daemon_link
 from ffd.api.connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
 from ffd.api.server import ApiServer
 from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config.limits import Limits
+from ffd.runner import daemon_link
 from ffd.sdk.errors import Superseded
 from ffd.sdk.http.http1 import Http
 from ffd.sdk.http.tls import client_context

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from support import effort
 from support.api.shared_daemon import Shared, shared_daemon
 
-from ffd._portable.subworkflow_files import used_files
 from ffd.api.http.routes import ROUTES
 from ffd.api.operations import schedule_contents
 from ffd.api.operations.schedules import SUBMISSIONS
@@ -23,6 +22,7 @@ from ffd.cli.policy.syntax import RawSchedule
 from ffd.compiler import Given
 from ffd.compiler.source import compile_source, used_documents
 from ffd.core.repeats.source_files import source_of
+from ffd.portable.subworkflow_files import used_files
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

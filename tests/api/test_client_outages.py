@@ -23,11 +23,11 @@ import h2.exceptions
 import pytest
 from support.api.scripted import HELLO, KEY, ScriptedEngine, Served, served
 
-from ffd._runner.daemon_link import DaemonLink
 from ffd.api.auth.authz import TokenMinter
 from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
+from ffd.runner.daemon_link import DaemonLink
 from ffd.sdk import calls, run_calls
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.context import read_env

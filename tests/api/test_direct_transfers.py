@@ -17,7 +17,6 @@ from support.api.blob_api import refusal, running_task, serving
 from support.api.single_request import exchange
 from support.servers.s3 import BUCKET, garage_server, minio_server, s3_server
 
-from ffd._runner.artifacts.gang_store import TEMPORARY
 from ffd.api.http import blob_batch_routes
 from ffd.daemon import blob_collector, project_blobs
 from ffd.daemon.project_blobs import BlobId
@@ -26,6 +25,7 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.blobs import signed_uploads
 from ffd.plugins.blobs.s3 import S3BlobStore
 from ffd.plugins.blobs.settings import BlobSettings
+from ffd.runner.artifacts.gang_store import TEMPORARY
 from ffd.sdk.blob_store import batches, transfer
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.transfer import download, upload

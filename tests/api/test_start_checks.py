@@ -12,7 +12,6 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 from support.api.local_daemon import daemon, ended
 
-from ffd._portable.program_problems import DiskFiles, NeededFile, ProgramCheck
 from ffd.api.submit import review
 from ffd.api.submit.python_versions import minor_version
 from ffd.api.submit.start_checks import StartChecks
@@ -22,6 +21,7 @@ from ffd.compiler.source import compile_source
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 from ffd.plugins.support.local_capabilities import local_capabilities
+from ffd.portable.program_problems import DiskFiles, NeededFile, ProgramCheck
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.process

@@ -26,7 +26,7 @@ from support.scripts import PYTHON
 from support.servers.s3 import minio_server
 from support.waiting import eventually
 
-from ffd.plugins._runtime.local.supervisor import LOCK
+from ffd.plugins.runtime.local.supervisor import LOCK
 from ffd.testing.postgres import new_database
 
 SCRIPT = """

@@ -7,8 +7,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from ffd._runner.s3.transfers import run_copier
 from ffd.errors import Refusal
+from ffd.runner.s3.transfers import run_copier
 
 pytestmark = pytest.mark.process
 KEY = base64.b64encode(bytes(range(32))).decode()

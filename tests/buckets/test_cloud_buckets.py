@@ -20,15 +20,15 @@ from support.servers.s3 import BUCKET, GARAGE_KEYS, KEY, REGION, SECRET, garage_
 from support.servers.token_service import forward, http_server, token_service
 
 import ffd
-from ffd._portable.buckets import AMAZON, AZURE, GOOGLE
-from ffd._runner.s3 import credentials
-from ffd._runner.s3.transfers import run_copier
 from ffd.cli.admin.doctor_blobs import check_blobs
 from ffd.daemon.bootstrap import _credential_variables
 from ffd.errors import PluginError, Refusal
 from ffd.host.config import settings
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.blobs.settings import BlobSettings
+from ffd.portable.buckets import AMAZON, AZURE, GOOGLE
+from ffd.runner.s3 import credentials
+from ffd.runner.s3.transfers import run_copier
 from ffd.sdk.blob_store import transfer
 from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.testing.conformance import blobs

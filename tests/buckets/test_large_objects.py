@@ -8,10 +8,10 @@ import threading
 import pytest
 from support.servers.one_object import OneObject
 
-from ffd._portable.buckets import AMAZON, AZURE, GOOGLE
-from ffd._runner.s3 import copier, ranges
-from ffd._runner.s3.checks import Expected, download_artifact
 from ffd.errors import Refusal
+from ffd.portable.buckets import AMAZON, AZURE, GOOGLE
+from ffd.runner.s3 import copier, ranges
+from ffd.runner.s3.checks import Expected, download_artifact
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 PART = 1_000

@@ -7,10 +7,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from ffd._runner.s3.transfers import run_copier
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.blobs.s3 import S3BlobStore
 from ffd.plugins.blobs.settings import BlobSettings
+from ffd.runner.s3.transfers import run_copier
 
 pytestmark = pytest.mark.process
 WRONG_REGION = ["301 PermanentRedirect", "400 AuthorizationHeaderMalformed", "400 IllegalLocationConstraintException"]

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from support.cli.cli_network import Ffd
 
-from ffd._portable import contexts as address
 from ffd.errors import Refusal
+from ffd.portable import contexts as address
 
 
 def write(path: Path, text: str) -> None:

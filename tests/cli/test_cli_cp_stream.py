@@ -14,7 +14,7 @@ import pytest
 
 from ffd.cli.debugging.file_receiver import Copied, copy_files
 from ffd.errors import FfdError, Refusal
-from ffd.plugins._runtime.file_sender import Sender, open_without_links
+from ffd.plugins.runtime.file_sender import Sender, open_without_links
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
 SECRET = b"not for the client"

@@ -125,7 +125,7 @@ def test_standby_status_omits_workload_counts(ffd: Ffd, network: Network) -> Non
 def test_doctor_counts_gpus_and_survives_a_broken_tool(ffd: Ffd, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tool = home / "work" / "nvidia-smi"
     monkeypatch.setenv("PATH", f"{tool.parent}:{os.environ['PATH']}")
-    monkeypatch.setattr("ffd.plugins._runtime.local.gpus.driver.Driver.start_cuda", lambda driver, uuids: "")
+    monkeypatch.setattr("ffd.plugins.runtime.local.gpus.driver.Driver.start_cuda", lambda driver, uuids: "")
     two = "echo H100, 81559, 0, , Disabled, GPU-a; echo H100, 81559, 1, , Disabled, GPU-b"
     for script, verdict in (("exit 9", "warn"), (two, "ok")):
         tool.write_text(f"#!/bin/sh\n{script}\n")

@@ -12,9 +12,9 @@ import pytest
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd._portable.process_tree import SCRIPT_ENDED
-from ffd._portable.subworkflow_files import FILES_BYTES, used_files
 from ffd.errors import Refusal
+from ffd.portable.process_tree import SCRIPT_ENDED
+from ffd.portable.subworkflow_files import FILES_BYTES, used_files
 
 pytestmark = pytest.mark.process
 

@@ -11,12 +11,12 @@ import msgspec
 import pytest
 from support.cli.cli_network import Client, EventLog, Ffd, Network, lines, public
 
-from ffd._portable.contexts import Config
 from ffd.cli.lifecycle import embedded, runner
 from ffd.compiler import Fault
 from ffd.core.model import Cause
 from ffd.core.pages import DaemonPage, Explain, ItemPage, TaskPage, WorkflowPage
 from ffd.errors import PluginError, Refusal, Unavailable
+from ffd.portable.contexts import Config
 
 WORKFLOW_YAML = "name: hello\ntasks:\n  hi: {run: exit 3}\n"
 

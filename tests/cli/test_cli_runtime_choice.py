@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from ffd._portable import contexts
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.session import Session
 from ffd.errors import Refusal, Unavailable
 from ffd.host import cleaned_dirs
 from ffd.plugins.store import statedir
+from ffd.portable import contexts
 
 
 @pytest.fixture

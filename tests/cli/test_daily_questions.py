@@ -10,7 +10,7 @@ from ffd.cli import main
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.host.config import settings
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.plugins.support.simulated_task import Behaviour
 

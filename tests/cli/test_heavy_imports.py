@@ -21,7 +21,7 @@ NOT_IN_CLIENT = NOT_IN_SHORT_COMMAND | {"ffd.api", "ffd.daemon", "numpy", "prome
 NOT_IN_QUERY = {"anyio._backends._asyncio", "ffd.compiler"}
 NOT_IN_READER = NOT_IN_SHORT_COMMAND | {
     *DAEMON_MODULES, *EXPLANATION_MODULES,
-    "ffd.compiler.source", "ffd.core.scheduler.fit", "ffd.core.step", "ffd.plugins._runtime", "yaml",
+    "ffd.compiler.source", "ffd.core.scheduler.fit", "ffd.core.step", "ffd.plugins.runtime", "yaml",
 }  # fmt: skip
 # A temporary daemon is a fork that ends with `os._exit`. It keeps no pipe of its command, so both write to a file.
 SCRIPT = """

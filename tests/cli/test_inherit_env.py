@@ -13,8 +13,8 @@ from ffd.compiler.source import compile_source
 from ffd.daemon.bootstrap import _credential_variables
 from ffd.errors import Refusal
 from ffd.host.config import settings
-from ffd.plugins._runtime.local.environment import whole_environment
 from ffd.plugins.auth.tokens import add_token
+from ffd.plugins.runtime.local.environment import whole_environment
 
 INHERITING = {"run": "true", "inherit_env": True}
 SBATCH = {"sbatch": ["job.sh"]}

@@ -9,13 +9,13 @@ import pytest
 from support.cli.cli_network import Ffd, Network
 from support.doc_pages import ROOT
 
-from ffd._portable.user_files import CONFIG_BYTES, SOURCE_BYTES, read_limited
 from ffd.cli import exit_codes
 from ffd.compiler import DocumentLimits
 from ffd.compiler.source import compile_source
 from ffd.core.expr import LIMITS
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal
+from ffd.portable.user_files import CONFIG_BYTES, SOURCE_BYTES, read_limited
 from ffd.sdk.run_calls import read_source
 
 
@@ -99,9 +99,9 @@ def test_a_table_cuts_a_long_description(ffd: Ffd, network: Network) -> None:
 
 def test_the_reference_has_the_fixed_limits() -> None:
     constants = (
-        "ffd._portable.user_files:SOURCE_BYTES",
+        "ffd.portable.user_files:SOURCE_BYTES",
         "ffd.simulate.trace:MAX_ROWS",
-        "ffd._portable.user_files:CONFIG_BYTES",
+        "ffd.portable.user_files:CONFIG_BYTES",
         "ffd.api.operations.schedules:SUBMISSION_BYTES",
         "ffd.api.submit.submitter_env:MAX_ENV_CHARS",
         "ffd.sdk.call:MAX_ARGUMENTS_BYTES",

@@ -17,8 +17,8 @@ from ffd.client.client import Client
 from ffd.core.row_parts.node_problem import ProblemKind
 from ffd.daemon import bootstrap
 from ffd.host.config import settings
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.ports import Node, NodeProblem
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 from ffd.tui import lists
 
 EVIDENCE = "something is wrong"

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ffd._runner.shell import scrollback
-from ffd._runner.shell.activity import connections, open_files
-from ffd._runner.shell.files import copy_checkpoint
-from ffd._runner.shell.scrollback import Scrollback
 from ffd.api.submit.shells import fields_of
 from ffd.cli.debugging.shell_project import describe_project
 from ffd.compiler.source import compile_source
 from ffd.core.spec import Task
 from ffd.errors import Refusal
+from ffd.runner.shell import scrollback
+from ffd.runner.shell.activity import connections, open_files
+from ffd.runner.shell.files import copy_checkpoint
+from ffd.runner.shell.scrollback import Scrollback
 
 pytestmark = pytest.mark.process
 

@@ -19,8 +19,8 @@ from support.conformance.artifact_wrapper import wrapped
 from support.conformance.runtime_worlds import A, launch_of
 from support.e2e.releases import unpack_release
 
-from ffd._portable.report_lines import split_report
 from ffd.core.effects import ArtifactDirectory
+from ffd.portable.report_lines import split_report
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

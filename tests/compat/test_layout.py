@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 FOLDER_ENTRIES_COUNT = 45
 # contributing/changes.md says why each of these paths stays.
-UNDERSCORED = {"ffd._portable", "ffd._runner", "ffd.plugins._runtime", "ffd.sdk._authoring", "ffd.sdk._execute"}
+UNDERSCORED = {"ffd.sdk._authoring", "ffd.sdk._execute"}
 MODULES = {
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
     for path in (ROOT / "ffd").rglob("*.py")
@@ -53,7 +53,7 @@ def test_each_way_to_reach_an_underscore_name_is_found():
     assert underscore_faults("from ffd.core import step\nstep._schedule()") == ["ffd.core.step._schedule"]
     assert underscore_faults("import ffd.core.step\nffd.core.step._schedule()") == ["ffd.core.step._schedule"]
     assert underscore_faults("from ffd.core import step as _step") == ["_step"]
-    assert underscore_faults("from ffd import __version__, _runner\nimport os\nos._exit(1)") == []
+    assert underscore_faults("from ffd import __version__\nfrom ffd.sdk import _execute\nimport os\nos._exit(1)") == []
 
 
 def test_folders_are_small():

@@ -6,14 +6,14 @@ import sys
 
 import pytest
 
-from ffd.plugins._runtime.local import background_jobs
+from ffd.plugins.runtime.local import background_jobs
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 # Two GPU tasks each leave a job. The second exits just before the supervisor kills what the first has left.
 TWO_EXITS = """
 import os, socket
-from ffd.plugins._runtime.local.supervisor import Connection, Supervisor, reserve_record_fd
+from ffd.plugins.runtime.local.supervisor import Connection, Supervisor, reserve_record_fd
 reserve_record_fd()
 os.mkdir("live")
 listener, link = socket.socketpair()

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 from support.conformance.runtime_worlds import launch_of
 
-from ffd._portable.background_jobs import with_checked_waits
-from ffd.plugins._runtime.launch import shell_script
+from ffd.plugins.runtime.launch import shell_script
+from ffd.portable.background_jobs import with_checked_waits
 from ffd.testing.conformance.runtime import attempt_of
 
 # The local runtime and Slurm pass a file, and pods pass the text.

@@ -17,10 +17,10 @@ from support.waiting import eventually_async
 from ffd.core.model import Node
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._runtime.local.gpus import cuda_watcher, watcher
-from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
-from ffd.plugins._runtime.local.gpus.driver import Driver
-from ffd.plugins._runtime.slurm.node_runtime import describe_node
+from ffd.plugins.runtime.local.gpus import cuda_watcher, watcher
+from ffd.plugins.runtime.local.gpus.cuda_health import CudaHealth
+from ffd.plugins.runtime.local.gpus.driver import Driver
+from ffd.plugins.runtime.slurm.node_runtime import describe_node
 from ffd.testing.conformance.runtime import attempt_of, opened
 
 __all__ = ["built", "gpus"]  # fixtures

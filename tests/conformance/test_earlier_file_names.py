@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._runner.artifacts.earlier_files import EarlierFiles
+from ffd.runner.artifacts.earlier_files import EarlierFiles
 
 pytestmark = pytest.mark.safety
 

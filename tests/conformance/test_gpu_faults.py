@@ -21,13 +21,13 @@ from ffd.cli.admin import doctor
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._runtime.local.gpus import watcher as gpu_watcher
-from ffd.plugins._runtime.local.gpus.driver import Driver, GpuStatus
-from ffd.plugins._runtime.local.gpus.health import GpuHealth
-from ffd.plugins._runtime.local.host import hardware
-from ffd.plugins._runtime.local.host.machine import check_cuda_order, this_machine
-from ffd.plugins._runtime.local.visible_gpus import may_renumber
-from ffd.plugins._runtime.slurm.node_runtime import describe_node
+from ffd.plugins.runtime.local.gpus import watcher as gpu_watcher
+from ffd.plugins.runtime.local.gpus.driver import Driver, GpuStatus
+from ffd.plugins.runtime.local.gpus.health import GpuHealth
+from ffd.plugins.runtime.local.host import hardware
+from ffd.plugins.runtime.local.host.machine import check_cuda_order, this_machine
+from ffd.plugins.runtime.local.visible_gpus import may_renumber
+from ffd.plugins.runtime.slurm.node_runtime import describe_node
 from ffd.testing.conformance.runtime import attempt_of, opened
 
 __all__ = ["built", "gpus", "machine"]  # fixtures

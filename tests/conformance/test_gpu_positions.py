@@ -11,8 +11,8 @@ from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 from ffd.core.cluster.capacity import could_host
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, LaunchFailed
-from ffd.plugins._runtime.local.gpus.positions import arranged
-from ffd.plugins._runtime.local.host.machine import this_machine
+from ffd.plugins.runtime.local.gpus.positions import arranged
+from ffd.plugins.runtime.local.host.machine import this_machine
 from ffd.testing.builders import gpus
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 

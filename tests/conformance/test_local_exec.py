@@ -15,8 +15,8 @@ from support.conformance.runtime_worlds import A, LocalWorld, launch_of
 
 from ffd.core.reports import ReplicaExited, ReplicaStarted
 from ffd.errors import Refusal
-from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins.replica_access import Command, Output, Process, TerminalSize
+from ffd.plugins.runtime.local.runtime import LocalRuntime
 
 pytestmark = [
     pytest.mark.anyio,

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.process
 FAILING_START = """
 import os, socket, sys
 from unittest import mock
-from ffd.plugins._runtime.local.supervisor import RECORD_FD, Connection, Supervisor, reserve_record_fd
+from ffd.plugins.runtime.local.supervisor import RECORD_FD, Connection, Supervisor, reserve_record_fd
 reserve_record_fd()
 os.mkdir("live")
 listener, link = socket.socketpair()

@@ -14,11 +14,11 @@ from ffd.core.effects import Launch, RoleLaunch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.gang_roles import port_count, role_variables
-from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local import reserved_ports
-from ffd.plugins._runtime.local.records import name_of
-from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
+from ffd.plugins.runtime.gang_roles import port_count, role_variables
+from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins.runtime.local import reserved_ports
+from ffd.plugins.runtime.local.records import name_of
+from ffd.plugins.runtime.local.reserved_ports import ReservedPorts
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

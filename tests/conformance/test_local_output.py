@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
 
-from ffd._portable import masker
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.local import log_pipes, supervisor_client
+from ffd.plugins.runtime.local import log_pipes, supervisor_client
+from ffd.portable import masker
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]

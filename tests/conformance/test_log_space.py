@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from ffd.host.free_space import FreeSpace
-from ffd.plugins._runtime import log_truncation
-from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, LogSpace, dropped_range
 from ffd.plugins.logs import files
+from ffd.plugins.runtime import log_truncation
+from ffd.plugins.runtime.log_truncation import MIN_LIMIT_BYTES, Log, LogSpace, dropped_range
 
 pytestmark = pytest.mark.safety
 

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from ffd.plugins._runtime.log_truncation import TIMES_BYTES, record_timestamp
+from ffd.plugins.runtime.log_truncation import TIMES_BYTES, record_timestamp
 
 START_MS = 1_800_000_000_000
 

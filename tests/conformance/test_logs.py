@@ -11,9 +11,9 @@ import pytest
 pytest.register_assert_rewrite("ffd.testing.conformance.logs")
 
 from ffd.core.model import AttemptId  # noqa: E402
-from ffd.plugins._runtime.log_truncation import record_timestamp  # noqa: E402
 from ffd.plugins.logs.files import FileLogs  # noqa: E402
 from ffd.plugins.logs.memory import MemoryLogs  # noqa: E402
+from ffd.plugins.runtime.log_truncation import record_timestamp  # noqa: E402
 from ffd.plugins.support.file_io import THREADS_COUNT, Disk  # noqa: E402
 from ffd.testing.conformance.logs import CHECKS, Check, Writer  # noqa: E402
 

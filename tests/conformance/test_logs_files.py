@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from support.conformance.runtime_worlds import LocalWorld, launch_of
 
-from ffd.plugins._runtime import log_truncation
-from ffd.plugins._runtime.log_truncation import BLOCK_BYTES, MIN_LIMIT_BYTES, TIMES_BYTES, trim
-from ffd.plugins._runtime.sparse_files import punch_hole
 from ffd.plugins.logs import inotify
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk
+from ffd.plugins.runtime import log_truncation
+from ffd.plugins.runtime.log_truncation import BLOCK_BYTES, MIN_LIMIT_BYTES, TIMES_BYTES, trim
+from ffd.plugins.runtime.sparse_files import punch_hole
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
 

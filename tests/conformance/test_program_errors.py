@@ -13,7 +13,7 @@ from ffd.core import events as ev
 from ffd.core.causes.program_error import error_line, excerpt, explains, uncaught_exception
 from ffd.core.model import AttemptId, Cause, Node
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.exit_report import Exit, exit_report
+from ffd.plugins.runtime.exit_report import Exit, exit_report
 from ffd.testing.builders import from_yaml, submit
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of, run
 
-from ffd._portable import progress_bars
-from ffd._portable.progress_bars import ALIVE_S, BULK_BYTES, EXACT_BYTES, INTERVAL_S, NOTICE, POLL_S, BarThinner
-from ffd.plugins._runtime.local import supervisor_client
-from ffd.plugins._runtime.slurm.scripts.job_log import Disk, JobLog
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime.local import supervisor_client
+from ffd.plugins.runtime.slurm.scripts.job_log import Disk, JobLog
+from ffd.portable import progress_bars
+from ffd.portable.progress_bars import ALIVE_S, BULK_BYTES, EXACT_BYTES, INTERVAL_S, NOTICE, POLL_S, BarThinner
 
 pytestmark = pytest.mark.safety
 
@@ -209,7 +209,7 @@ def test_the_local_runtime_thins_bars(tmp_path: Path, monkeypatch: pytest.Monkey
 
 @pytest.mark.process
 def test_a_pod_has_the_same_thinned_bars_in_both_of_its_logs(tmp_path: Path) -> None:
-    relay = [sys.executable, "-c", "import sys; from ffd._runner.sidecar.relay import main; main(sys.argv[1:])"]
+    relay = [sys.executable, "-c", "import sys; from ffd.runner.sidecar.relay import main; main(sys.argv[1:])"]
     spool = tmp_path / "0"
     command = [*relay, str(tmp_path), str(64 << 20), sys.executable, "-c", PROGRAM, str(spool)]
     env = {"PATH": os.defpath, "FFD_OUTPUT": str(tmp_path / "output")}

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from ffd.core.effects import Waiting
 from ffd.core.model import Node
 from ffd.core.spec import Gang, Resources
-from ffd.plugins._runtime.virtual.autoscaler import SpareNodes
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
-from ffd.plugins._runtime.virtual.settings import VirtualSettings
+from ffd.plugins.runtime.virtual.autoscaler import SpareNodes
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.runtime.virtual.settings import VirtualSettings
 
 SETTINGS = VirtualSettings(spare="4x8:H100", spare_start_ms=10, spare_life_ms=1_000)
 

@@ -19,10 +19,10 @@ from support.conformance.runtime_worlds import LocalWorld, in_loop, launch_of, l
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.local import file_pool, supervisor
-from ffd.plugins._runtime.local.file_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, FilePool
-from ffd.plugins._runtime.local.records import Records
-from ffd.plugins._runtime.local.supervisor import Connection, claim
+from ffd.plugins.runtime.local import file_pool, supervisor
+from ffd.plugins.runtime.local.file_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, FilePool
+from ffd.plugins.runtime.local.records import Records
+from ffd.plugins.runtime.local.supervisor import Connection, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process
@@ -75,7 +75,7 @@ def test_full_disk_delays_a_launch_without_failing_the_task(tmp_path: Path, monk
             # The first failure, then the later check for free space.
             for name in ("prepare", "tempfile.TemporaryFile"):
                 with monkeypatch.context() as full, pytest.raises(Unavailable) as error:
-                    full.setattr(f"ffd.plugins._runtime.local.runtime.{name}", fail)
+                    full.setattr(f"ffd.plugins.runtime.local.runtime.{name}", fail)
                     await watched.launch(launch_of(A, script="exit 0"))
                 assert error.value.code == "storage_full"
             await watched.launch(launch_of(A, script="exit 0"))

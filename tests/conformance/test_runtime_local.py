@@ -27,11 +27,11 @@ from support.waiting import eventually_async
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.local import processes, supervisor_client
-from ffd.plugins._runtime.local.records import name_of
-from ffd.plugins._runtime.local.supervisor import LOCK, RECORD_FD, SOCKET, claim
-from ffd.plugins._runtime.local.supervisor_client import start_supervisor
 from ffd.plugins.ports import Found
+from ffd.plugins.runtime.local import processes, supervisor_client
+from ffd.plugins.runtime.local.records import name_of
+from ffd.plugins.runtime.local.supervisor import LOCK, RECORD_FD, SOCKET, claim
+from ffd.plugins.runtime.local.supervisor_client import start_supervisor
 from ffd.testing.conformance.runtime import NEVER_MS, Watched, Wish, attempt_of, launched_waiting, opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]

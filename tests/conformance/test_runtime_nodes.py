@@ -11,11 +11,11 @@ from support.conformance.runtime_worlds import launch_of
 from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.errors import Refusal
-from ffd.plugins._runtime.gpu_models import short_model
-from ffd.plugins._runtime.local.host import cgroup
-from ffd.plugins._runtime.local.host.machine import this_machine
-from ffd.plugins._runtime.local.runtime import LocalRuntime
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.gpu_models import short_model
+from ffd.plugins.runtime.local.host import cgroup
+from ffd.plugins.runtime.local.host.machine import this_machine
+from ffd.plugins.runtime.local.runtime import LocalRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.support.pretend import parse_pretend
 from ffd.plugins.support.simulated_task import Behaviour, behavior_from_env
 from ffd.testing.conformance.runtime import attempt_of
@@ -84,7 +84,7 @@ def test_unified_memory_gpu_reports_all_system_memory(tmp_path: Path, monkeypatc
 
 def test_gpu_detection_is_retried_after_a_driver_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_driver(tmp_path, monkeypatch, "NVIDIA-SMI has failed", code=9)
-    monkeypatch.setattr("ffd.plugins._runtime.local.runtime.GPU_RETRY_INTERVAL_S", 0.01)
+    monkeypatch.setattr("ffd.plugins.runtime.local.runtime.GPU_RETRY_INTERVAL_S", 0.01)
 
     async def check() -> None:
         runtime = LocalRuntime(tmp_path / "state")
@@ -142,12 +142,12 @@ fi
         (tmp_path / bus).mkdir()
         (tmp_path / bus / "numa_node").write_text(f"{numa}\n")
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setattr("ffd.plugins._runtime.local.host.machine.PCI_DEVICES", tmp_path)
+    monkeypatch.setattr("ffd.plugins.runtime.local.host.machine.PCI_DEVICES", tmp_path)
     node, devices = this_machine(tmp_path)
     assert (node.gpu_count, node.numa, node.mig) == (2, (1, 0), {"3g.20gb": 1, "1g.5gb": 2})
     assert devices.visible(Place("n", (0, 1)), "") == "GPU-b,GPU-c"
     assert devices.visible(Place("n", mig=(1, 0)), "1g.5gb") == "MIG-c,MIG-b"
-    monkeypatch.setattr("ffd.plugins._runtime.local.host.machine.PCI_DEVICES", tmp_path / "elsewhere")
+    monkeypatch.setattr("ffd.plugins.runtime.local.host.machine.PCI_DEVICES", tmp_path / "elsewhere")
     assert this_machine(tmp_path)[0].numa == ()
 
 

@@ -11,12 +11,12 @@ import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 from support.scripts import PYTHON
 
-from ffd._portable.masker import Masker, _url_pattern, _url_spellings, mask_outputs
 from ffd.core.limits import Limits
 from ffd.core.spec import Resources, Task
 from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
-from ffd.plugins._runtime.exit_report import parse_outputs
-from ffd.plugins._runtime.local.files.secret_files import read_secret, secret_warning
+from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.plugins.runtime.local.files.secret_files import read_secret, secret_warning
+from ffd.portable.masker import Masker, _url_pattern, _url_spellings, mask_outputs
 from ffd.sdk.task_api.masking import hide_secrets, restore_secrets
 from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened

@@ -14,8 +14,8 @@ from typing import Any, TextIO
 import pytest
 from support.waiting import eventually
 
-from ffd._portable.process_tree import ProcessStat
-from ffd.plugins._runtime.local import stops, supervisor
+from ffd.plugins.runtime.local import stops, supervisor
+from ffd.portable.process_tree import ProcessStat
 
 pytestmark = [
     pytest.mark.process,

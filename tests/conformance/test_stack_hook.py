@@ -14,9 +14,9 @@ import pytest
 from support.conformance.runtime_worlds import launch_of
 
 from ffd.core.effects import Staging
-from ffd.plugins._runtime import stack_hook
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
-from ffd.plugins._runtime.local.sdk_copy import SdkCopy
+from ffd.plugins.runtime import stack_hook
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 from ffd.plugins.support import py_spy
 from ffd.testing.conformance.runtime import attempt_of
 

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import pytest
 from support.waiting import TIMEOUT_S, eventually
 
-from ffd._portable.process_tree import read_processes
-from ffd.plugins._runtime.launch import SHELL_WAITS
-from ffd.plugins._runtime.local import stops
+from ffd.plugins.runtime.launch import SHELL_WAITS
+from ffd.plugins.runtime.local import stops
+from ffd.portable.process_tree import read_processes
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 

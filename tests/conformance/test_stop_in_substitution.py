@@ -16,13 +16,13 @@ from support.conformance.shells import old_bash
 from support.e2e.grace_scenario import AS_MAIN_PROCESS
 from support.waiting import TIMEOUT_S, eventually
 
-from ffd._portable.process_tree import POD_STOP_FILE, SCRIPT_ENDED, read_processes
-from ffd._runner.sidecar.spool import SpoolReader
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import START
-from ffd.plugins._runtime.kubernetes.manifest.stop_hook import HOOK_FILES
-from ffd.plugins._runtime.launch import SHELL_WAITS, with_stop_traps
-from ffd.plugins._runtime.local import stops
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import START
+from ffd.plugins.runtime.kubernetes.manifest.stop_hook import HOOK_FILES
+from ffd.plugins.runtime.launch import SHELL_WAITS, with_stop_traps
+from ffd.plugins.runtime.local import stops
 from ffd.plugins.support.cut_off_arguments import has_unsafe_rm
+from ffd.portable.process_tree import POD_STOP_FILE, SCRIPT_ENDED, read_processes
+from ffd.runner.sidecar.spool import SpoolReader
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 

@@ -14,8 +14,8 @@ from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.model import Place
 from ffd.core.reports import AnyReport, InventoryReported
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.local import stuck_replicas
-from ffd.plugins._runtime.local.supervisor_client import SupervisorClient
+from ffd.plugins.runtime.local import stuck_replicas
+from ffd.plugins.runtime.local.supervisor_client import SupervisorClient
 from ffd.testing.conformance.runtime import Watched, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.anyio, pytest.mark.slow]

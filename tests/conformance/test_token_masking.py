@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of, run
 
-from ffd._portable.masker import TokenMasker, log_masker
 from ffd.api.auth.authz import TokenMinter
-from ffd.plugins._runtime.local import supervisor_client
+from ffd.plugins.runtime.local import supervisor_client
+from ffd.portable.masker import TokenMasker, log_masker
 from ffd.testing.conformance import runtime
 from ffd.testing.conformance.runtime import attempt_of
 

@@ -9,7 +9,7 @@ from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 
 from ffd.compiler.compile import compile_document
 from ffd.core.model import Place
-from ffd.plugins._runtime.local.host.machine import this_machine
+from ffd.plugins.runtime.local.host.machine import this_machine
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process
@@ -143,5 +143,5 @@ def test_task_that_omits_gpus_causes_a_warning_beside_one_that_holds_some(tmp_pa
 def test_wsl_has_gpus_although_its_tools_are_not_on_the_path(tmp_path, machine, monkeypatch):
     machine(SAME, None)
     monkeypatch.setenv("PATH", str(tmp_path / "empty"))
-    monkeypatch.setattr("ffd.plugins._runtime.local.host.machine.WSL_TOOLS", str(tmp_path))
+    monkeypatch.setattr("ffd.plugins.runtime.local.host.machine.WSL_TOOLS", str(tmp_path))
     assert this_machine(tmp_path)[0].gpu_count == 2

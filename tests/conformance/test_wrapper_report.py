@@ -4,9 +4,9 @@ from typing import get_args
 
 import pytest
 
-from ffd._portable import report_lines as report
-from ffd.plugins._runtime import wrapper_report
-from ffd.plugins._runtime.exit_report import parse_outputs
+from ffd.plugins.runtime import wrapper_report
+from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.portable import report_lines as report
 
 # The tasks of earlier releases write these lines, so none of them may change.
 LINES = {

@@ -7,8 +7,8 @@ import textwrap
 
 import pytest
 
-from ffd._portable.script_endings import find_unended_heredoc
 from ffd.compiler.source import compile_source
+from ffd.portable.script_endings import find_unended_heredoc
 
 MPI = "gang: {replicas: 2, launcher: mpi}"
 RAY = "gang: {replicas: 2, launcher: ray}"

@@ -7,8 +7,8 @@ from ffd.compiler.source import compile_source
 from ffd.core.effects import Launch
 from ffd.core.spec import Checkpoint, Spec
 from ffd.core.workflow.retries.spec_diff import diff_spec
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import checkpoint_path
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Cluster
 

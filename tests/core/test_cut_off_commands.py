@@ -7,9 +7,9 @@ import textwrap
 
 import pytest
 
-from ffd._portable.cut_off_commands import find_cut_offs, script_file_warnings
-from ffd._portable.shell_commands import ShellScript
 from ffd.compiler.source import compile_source
+from ffd.portable.cut_off_commands import find_cut_offs, script_file_warnings
+from ffd.portable.shell_commands import ShellScript
 
 
 def warnings(script: str, style: str = "|", fields: str = "") -> list[tuple[int, str]]:

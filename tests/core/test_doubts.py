@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from ffd._portable.report_lines import Doubt as DoubtLine
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId, Doubt
 from ffd.core.workflow.attention import nan_warning
 from ffd.core.workflow.doubts import MAX_ITEMS_COUNT, new_doubt
-from ffd.plugins._runtime.exit_report import parse_outputs
+from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.portable.report_lines import Doubt as DoubtLine
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views.workflows import item_pages, task_pages, workflow_page

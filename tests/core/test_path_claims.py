@@ -8,8 +8,8 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.support.tenant_policy import with_adjusted_resources
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster

@@ -4,13 +4,13 @@ import os
 
 import pytest
 
-from ffd._portable.report_lines import PREDATES
-from ffd._runner.replaced_link import _has_newer_file
 from ffd.core import reports
 from ffd.core.commands import Restart, Restarted, Retry
 from ffd.core.events import AttemptLaunching, DoubtRaised
 from ffd.core.model import AttemptId
-from ffd.plugins._runtime.wrapper_report import parse_artifacts
+from ffd.plugins.runtime.wrapper_report import parse_artifacts
+from ffd.portable.report_lines import PREDATES
+from ffd.runner.replaced_link import _has_newer_file
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -13,8 +13,8 @@ from ffd.core.effects import Staging
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaSetUp, ReplicaStarted
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins.support.simulated_task import behavior_from_env
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster

@@ -11,9 +11,9 @@ from ffd.core.commands import Cancel, Retry
 from ffd.core.events import TaskEnded
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
-from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.builders import attempt, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views import why, workflows

@@ -10,7 +10,7 @@ from ffd.core import reports
 from ffd.core.commands import Retry
 from ffd.core.events import AttemptLaunching, WorkflowEnded
 from ffd.core.model import AttemptId, Doubt
-from ffd.plugins._runtime.exit_report import read_outputs
+from ffd.plugins.runtime.exit_report import read_outputs
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 

@@ -13,14 +13,14 @@ import msgspec
 import pytest
 from support.curves.event_writer import field, file_name, record, scalar, start, value, varint
 
-from ffd._runner.curves import event_directory, last_values, log_lines
-from ffd._runner.curves.event_directory import EventDirectory, Places
-from ffd._runner.curves.event_files import EventFile
-from ffd._runner.curves.last_values import UNKNOWN, LastValues
-from ffd._runner.curves.log_lines import LogLines
-from ffd._runner.curves.sender import Sender
 from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.host.config.limits import Limits
+from ffd.runner.curves import event_directory, last_values, log_lines
+from ffd.runner.curves.event_directory import EventDirectory, Places
+from ffd.runner.curves.event_files import EventFile
+from ffd.runner.curves.last_values import UNKNOWN, LastValues
+from ffd.runner.curves.log_lines import LogLines
+from ffd.runner.curves.sender import Sender
 
 EVENTS = Path(__file__).parent / "events"
 LOADED = json.loads((EVENTS / "loaded.json").read_text())

@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 
-from ffd._runner.curves.launcher import READ_BYTES, OutputQueue
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId, Place
-from ffd.plugins._runtime.exit_report import read_outputs
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
-from ffd.plugins._runtime.launch import SHELL_WAITS
-from ffd.plugins._runtime.staging import wrap
+from ffd.plugins.runtime.exit_report import read_outputs
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.launch import SHELL_WAITS
+from ffd.plugins.runtime.staging import wrap
+from ffd.runner.curves.launcher import READ_BYTES, OutputQueue
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 # Limits how long the wrapper waits for the reader.
-IMPATIENT = "import ffd._runner.curves.launcher as l\nl.FINISH_S[b's'] = %s\n"
+IMPATIENT = "import ffd.runner.curves.launcher as l\nl.FINISH_S[b's'] = %s\n"
 READER = "$(cut -d' ' -f1 /proc/$PPID/task/$PPID/children)"
 
 
@@ -96,7 +96,7 @@ def test_a_broken_reader_loses_no_log_and_sets_no_output(pod, tmp_path: Path, na
 
 
 NO_PROC = "import os\nisdir = os.path.isdir\nos.path.isdir = lambda path: path != '/proc' and isdir(path)\n"
-FILTER_WAIT = "import ffd._runner.processes as f\nf.WAIT_S = %s\n"
+FILTER_WAIT = "import ffd.runner.processes as f\nf.WAIT_S = %s\n"
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_full_queue_drops_the_oldest_output_and_says_so() -> None:
     assert [queue.take() for _ in range(queue.blocks_count())] == [(True, blocks[1]), (False, b"ab")]
 
 
-SECOND_SIGTERM = """import os, ffd._runner.curves.launcher as l
+SECOND_SIGTERM = """import os, ffd.runner.curves.launcher as l
 finish = l.MetricsReader.finish
 l.MetricsReader.finish = lambda self, **options: os.kill(os.getpid(), 15) or finish(self, **options)
 """
@@ -139,10 +139,10 @@ def test_a_second_sigterm_does_not_interrupt_the_steps_after_a_stopped_program(p
     assert (code, log) == (3, b"loss 2\n") and "the daemon rejected some points" in messages
 
 
-SIGTERM_IN_FINALIZER = """import os, signal, weakref, ffd._runner.wrapper as w
+SIGTERM_IN_FINALIZER = """import os, signal, weakref, ffd.runner.wrapper as w
 stop = lambda *_, **__: weakref.finalize(set(), signal.raise_signal, 15)
 """
-SIGTERM_BEFORE_SPAWN = """import os, signal, time, ffd._runner.wrapper as w
+SIGTERM_BEFORE_SPAWN = """import os, signal, time, ffd.runner.wrapper as w
 os.environ["FFD_STOP_FILE"] = "stop"
 def spawn_slowly(*arguments, spawn=w._spawn):
     open("stop", "w").close()

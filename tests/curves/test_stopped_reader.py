@@ -5,9 +5,9 @@ import threading
 
 import pytest
 
-from ffd._runner.curves.event_directory import Places
-from ffd._runner.curves.reader import FRAME, OUTPUT, Reader, Request
-from ffd._runner.curves.sender import Sender
+from ffd.runner.curves.event_directory import Places
+from ffd.runner.curves.reader import FRAME, OUTPUT, Reader, Request
+from ffd.runner.curves.sender import Sender
 
 
 @pytest.mark.parametrize("is_reader_ready", [False, True])

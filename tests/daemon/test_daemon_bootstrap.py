@@ -27,10 +27,10 @@ from ffd.daemon import bootstrap
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
 from ffd.plugins import registry
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins._runtime.virtual.settings import VirtualSettings
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Capabilities, Head
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins.runtime.virtual.settings import VirtualSettings
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 
 pytestmark = pytest.mark.process

@@ -31,8 +31,8 @@ from ffd.daemon.app import Daemon
 from ffd.daemon.failpoints import NAMES, Crash
 from ffd.daemon.offline.fsck import check
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.ports import Batch, Found, Lease
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.store.memory import MemoryStore
 from ffd.testing.simloop import simulate
 

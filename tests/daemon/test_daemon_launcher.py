@@ -14,8 +14,8 @@ from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
 from ffd.host.config.settings import Limits
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.ports import Credentials, Lease
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 
 
 class Recorder(VirtualRuntime):

@@ -20,8 +20,8 @@ from ffd.daemon import lease_guard
 from ffd.daemon.app import Daemon
 from ffd.errors import Unavailable
 from ffd.host.config.settings import DaemonSettings
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.ports import Credentials, Lease, LeaseInfo
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.store import lease
 from ffd.plugins.store.lease import Candidate, Claim
 from ffd.plugins.store.memory import MemoryStore

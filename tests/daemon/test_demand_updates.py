@@ -7,7 +7,7 @@ from support.daemon.world import World, leader_term, run, submit, task
 from ffd.core.effects import Waiting
 from ffd.core.model import Node, NodePool, RuntimeQuota
 from ffd.core.reports import NodePoolsReported
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.testing.builders import gpus
 
 POOL = NodePool("h100", Node("", "H100", 8, cpu_millis=8_000, labels={"pool": "h100"}), 8, {"pool": "h100"})

@@ -11,7 +11,7 @@ from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.display.details import describe_task
 from ffd.host.config.settings import DaemonSettings, Settings, Telemetry
-from ffd.plugins._runtime.virtual.settings import VirtualSettings
+from ffd.plugins.runtime.virtual.settings import VirtualSettings
 
 
 @asynccontextmanager

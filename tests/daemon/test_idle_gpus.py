@@ -25,9 +25,9 @@ from ffd.daemon.execution.idle_gpus import MAX_LAG_MS, ReplicaStreak
 from ffd.daemon.offline.fsck import check
 from ffd.daemon.queries.measured_usage import GIB, PREFIX
 from ffd.host.config.settings import build
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins.ports import Credentials
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.store.memory import MemoryStore
 from ffd.views.usage import grouped
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from ffd._portable.command_words import parse_command, without_outputs
 from ffd.api.submit.script_variables import missing_variable_doubts
 from ffd.compiler.sbatch import script_candidates
 from ffd.core.spec import Spec, Task
 from ffd.daemon.execution.variable_checksums import Differences, VariableChecksums
+from ffd.portable.command_words import parse_command, without_outputs
 
 TERMINAL = {"SEED": "private", "HOME": "/home/a", "HOSTNAME": "a", "MASTER_PORT": "1", "DISPLAY": ":0"}
 

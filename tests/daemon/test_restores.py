@@ -21,9 +21,9 @@ from ffd.daemon.write_path import restores
 from ffd.daemon.write_path.marks import Mark
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config.settings import DaemonSettings
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.interfaces.records import ROW_PREFIX
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 
 LOST = "the database has lost commits; continuing with new IDs"

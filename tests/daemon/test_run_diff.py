@@ -12,11 +12,11 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, Site, finished, without_threads
 from support.daemon.world import failing, run, task
 
-from ffd._portable import word_diff
 from ffd.core.model import Doubt, Node
 from ffd.core.spec import Cache, Resources, Retry
 from ffd.daemon.backend.diff import attempt_log, report, text_diff
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
+from ffd.portable import word_diff
 
 __all__ = ["without_threads"]  # fixtures
 

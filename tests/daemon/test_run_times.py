@@ -18,7 +18,7 @@ from ffd.daemon.app import Daemon
 from ffd.daemon.offline.fsck import check
 from ffd.display.formatting import ran_since_ms
 from ffd.host.config.settings import DaemonSettings
-from ffd.plugins._runtime.virtual.runtime import LoopClock, VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import LoopClock, VirtualCluster
 from ffd.plugins.store.memory import MemoryStore
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.testing.simloop import simulate

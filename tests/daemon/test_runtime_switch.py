@@ -18,8 +18,8 @@ from ffd.daemon.jobs.retention import Retention
 from ffd.daemon.write_path.cleanup import are_given
 from ffd.errors import Refusal, WrongSettings
 from ffd.host.config.settings import Settings
-from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins.interfaces import optional
+from ffd.plugins.runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins.support.runtime_history import read_periods
 
 

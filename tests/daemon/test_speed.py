@@ -22,7 +22,7 @@ from ffd.daemon.offline.fsck import check
 from ffd.daemon.series.compaction import compact
 from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.display.details import describe_item
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.series_shapes import PointBatch
 from ffd.testing.builders import from_yaml, submit

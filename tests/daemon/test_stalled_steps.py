@@ -5,11 +5,11 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, lasting, pages, run, submit
 
-from ffd._portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE
 from ffd.core.model import AttemptId, Node
 from ffd.core.spec import Timeouts
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
+from ffd.portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE
 
 
 async def started(daemon) -> AttemptId:

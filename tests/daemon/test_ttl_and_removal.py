@@ -16,8 +16,8 @@ from ffd.core.model import AttemptId
 from ffd.core.spec import Resources
 from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
-from ffd.plugins._runtime.local.records import Records
 from ffd.plugins.ports import Grant, ListQuery, Principal
+from ffd.plugins.runtime.local.records import Records
 
 pytestmark = pytest.mark.safety
 

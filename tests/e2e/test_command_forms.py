@@ -16,7 +16,6 @@ from support.e2e.staging import daemon, submit, submit_directory
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd._portable.program_files import read_file
 from ffd.api.submit.unkeyed_files import missing_code
 from ffd.core.spec_rules.command_text import command_of
 from ffd.daemon.checks.edited_scripts import _find, _Results
@@ -27,6 +26,7 @@ from ffd.host.file_changes.named_paths import Command, Search
 from ffd.host.file_changes.sources import Disk, compare
 from ffd.host.file_changes.submitted import find_edits
 from ffd.host.file_changes.versions import decode_version, encode_version
+from ffd.portable.program_files import read_file
 from ffd.testing.builders import from_yaml
 from ffd.testing.conformance.runtime import attempt_of
 

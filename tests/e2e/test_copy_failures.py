@@ -23,8 +23,8 @@ from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 from support.waiting import eventually
 
 import ffd
-from ffd._runner.artifacts import store
-from ffd._runner.setup import Setup
+from ffd.runner.artifacts import store
+from ffd.runner.setup import Setup
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
@@ -154,9 +154,9 @@ def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path)
 # Stores `out` as the wrapper does in a pod without volumes, where the program that copies to S3 fails.
 AS_IN_A_POD = """
 import os
-from ffd._runner.daemon_link import DaemonLink
-from ffd._runner.setup import Setup, StagingError
-from ffd._runner.artifacts.store import Artifact, store_artifacts
+from ffd.runner.daemon_link import DaemonLink
+from ffd.runner.setup import Setup, StagingError
+from ffd.runner.artifacts.store import Artifact, store_artifacts
 
 keys = {"AWS_ACCESS_KEY_ID": "k", "AWS_SECRET_ACCESS_KEY": "s", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 setup = Setup({"directory": "", "shared": [], "ranks": 1, "idle_s": 0}, os.environ | keys, DaemonLink())

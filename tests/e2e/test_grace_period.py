@@ -15,7 +15,7 @@ from support.forked_cli import run_ffd
 from support.waiting import eventually
 
 import ffd
-from ffd._portable.process_tree import ProcessStat
+from ffd.portable.process_tree import ProcessStat
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 

@@ -27,12 +27,12 @@ from support.e2e.launcher_scenario import (
 from support.scripts import PYTHON
 
 import ffd
-from ffd._runner.launchers import rendezvous
-from ffd._runner.launchers.mpi import open_mpi_env
-from ffd._runner.launchers.ray import NODE
-from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_leader, sign
-from ffd._runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
-from ffd.plugins._runtime import stack_probe
+from ffd.plugins.runtime import stack_probe
+from ffd.runner.launchers import rendezvous
+from ffd.runner.launchers.mpi import open_mpi_env
+from ffd.runner.launchers.ray import NODE
+from ffd.runner.launchers.rendezvous import Connection, gather_workers, join_leader, sign
+from ffd.runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
 from ffd.sdk.task_api.stop import StopNotice
 
 

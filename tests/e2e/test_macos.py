@@ -20,7 +20,7 @@ from support.waiting import eventually_async
 
 from ffd.api.auth import peers
 from ffd.host import open_files
-from ffd.plugins._runtime.local import supervisor
+from ffd.plugins.runtime.local import supervisor
 
 PROGRAM = """import os, socket, sys
 import ffd

@@ -9,7 +9,7 @@ import pytest
 from support.e2e.staging import daemon, submit_directory, succeed  # noqa: F401
 from support.scripts import PYTHON
 
-from ffd._runner import processes
+from ffd.runner import processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
@@ -37,7 +37,7 @@ def test_filter_of_another_rank_is_awaited(daemon, store):  # noqa: F811
 WAITER = (
     sys.executable,
     "-c",
-    "import subprocess, sys; from ffd._runner.processes import wait_for_filters as wait; "
+    "import subprocess, sys; from ffd.runner.processes import wait_for_filters as wait; "
     "subprocess.run(['bash', '-c', sys.argv[1]]); wait(True)",
 )
 

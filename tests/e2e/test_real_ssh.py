@@ -15,7 +15,7 @@ from support.e2e.harness import RealDaemon
 from support.e2e.ssh_scenario import FFD, HOST, TASK, Ssh, proxy_of, running
 from support.waiting import eventually
 
-from ffd._runner.shell.activity import open_files
+from ffd.runner.shell.activity import open_files
 
 pytestmark = scenario.needs_openssh
 

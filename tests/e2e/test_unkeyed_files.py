@@ -8,8 +8,8 @@ import pytest
 from support.e2e.staging import daemon, submit_directory
 from support.forked_cli import run_ffd
 
-from ffd._portable.program_files import read_file
 from ffd.api.submit.unkeyed_files import listed_files, missing_code
+from ffd.portable.program_files import read_file
 from ffd.testing.builders import from_yaml
 
 __all__ = ["daemon", "submit_directory"]  # fixtures

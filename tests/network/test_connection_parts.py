@@ -9,10 +9,10 @@ import pytest
 from h2.connection import H2Connection
 from support.api.scripted import HELLO, served
 
-from ffd._portable import async_tcp, tcp
 from ffd.client import connection as _connection
 from ffd.client.connection import Connection
 from ffd.errors import Unavailable
+from ffd.portable import async_tcp, tcp
 from ffd.protocol.address import parse_address
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

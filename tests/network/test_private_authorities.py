@@ -8,11 +8,11 @@ import pytest
 from grpclib.config import Configuration
 from support.servers.certificates import write_chain
 
-from ffd._portable import oauth, tcp
 from ffd.client.channel import DaemonChannel
-from ffd.plugins._runtime.kubernetes.client import kubeconfig
 from ffd.plugins.event_sink import SinkSettings
+from ffd.plugins.runtime.kubernetes.client import kubeconfig
 from ffd.plugins.sinks.tls import tls_context
+from ffd.portable import oauth, tcp
 from ffd.protocol.address import parse_address
 from ffd.sdk.http.tls import client_context
 

@@ -11,10 +11,10 @@ import pytest
 from support.api.scripted import HELLO, FixedAuth, served
 from support.servers.silent_link import DEAD, LIVE, NAME, resolve_name
 
-from ffd._portable import address_order
 from ffd.client.client import Client
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
+from ffd.portable import address_order
 from ffd.sdk.calls import Calls
 from ffd.sdk.http.blocking_retries import BlockingRetries
 from ffd.sdk.http.keep_alive import ConnectionPool

@@ -27,10 +27,6 @@ from support.api.scripted import HELLO, FixedAuth, served
 from support.servers.certificates import write_certificate
 from support.servers.silent_link import LIVE, NAME, SilentLink, resolve_name
 
-from ffd._portable import oauth, tcp
-from ffd._portable.addresses import endpoint_of
-from ffd._runner.launchers import rendezvous
-from ffd._runner.s3.copier import open_bucket
 from ffd.api.connections.listen import Tls
 from ffd.cli import exit_codes
 from ffd.cli.running.control import _wait_for_each
@@ -39,20 +35,24 @@ from ffd.client import connection
 from ffd.client.client import Client
 from ffd.daemon.export.feed import Feed
 from ffd.errors import Unanswered, Unavailable
-from ffd.plugins._runtime.kubernetes.client.api import Api
-from ffd.plugins._runtime.kubernetes.client.kubeconfig import Access
-from ffd.plugins._runtime.slurm import protocol
-from ffd.plugins._runtime.slurm.listener import Listener
-from ffd.plugins._runtime.slurm.worker import Worker
 from ffd.plugins.blobs.s3 import S3BlobStore
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.ports import Principal
+from ffd.plugins.runtime.kubernetes.client.api import Api
+from ffd.plugins.runtime.kubernetes.client.kubeconfig import Access
+from ffd.plugins.runtime.slurm import protocol
+from ffd.plugins.runtime.slurm.listener import Listener
+from ffd.plugins.runtime.slurm.worker import Worker
 from ffd.plugins.sinks.http_endpoint import HttpEndpoint
 from ffd.plugins.store.postgres.connections import ManagedConnection, Server
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.support import clickhouse
+from ffd.portable import oauth, tcp
+from ffd.portable.addresses import endpoint_of
 from ffd.proto.ffd.v1.exec_pb2 import ExecRequest
+from ffd.runner.launchers import rendezvous
+from ffd.runner.s3.copier import open_bucket
 from ffd.sdk.http.http1 import Http
 from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.sdk.task_api.transport import Transport

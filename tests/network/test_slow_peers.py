@@ -10,12 +10,12 @@ from aiohttp.test_utils import RawTestServer
 from redis import RedisError
 from support.servers.silent_link import LIVE, NAME, SilentLink, resolve_name
 
-from ffd._portable.keepalive import WAITING_NOTICE
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.blobs import s3
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.sinks.redis import RedisSink
+from ffd.portable.keepalive import WAITING_NOTICE
 from ffd.sdk import calls
 from ffd.sdk.blob_store import client as blob_client
 from ffd.sdk.blob_store.client import BlobClient

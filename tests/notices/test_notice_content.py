@@ -14,7 +14,7 @@ from ffd.compiler.source import compile_source
 from ffd.daemon.execution.inherited_keys import InheritedKeys
 from ffd.daemon.notices.details import LOG_BYTES, NO_LOG
 from ffd.daemon.notices.masking import SecretFilter
-from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.secrets import stored
 from ffd.plugins.secrets.keys import KeyFile
 from ffd.testing.simloop import simulate

@@ -7,11 +7,11 @@ import pytest
 from support.oidc.fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
 
 from ffd import connect
-from ffd._portable import contexts
-from ffd._portable.credentials import TokenSource
 from ffd.api.auth import roles
 from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable
+from ffd.portable import contexts
+from ffd.portable.credentials import TokenSource
 
 PROJECT = WRITERS["project"]
 

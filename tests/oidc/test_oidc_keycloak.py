@@ -11,9 +11,9 @@ from support.servers.nginx import SOURCE, Nginx
 from support.web import chromium
 
 from ffd import connect
-from ffd._portable import oauth
-from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.errors import Refusal
+from ffd.portable import oauth
+from ffd.portable.credentials import LoginFile, TokenSource
 
 pytestmark = pytest.mark.server
 

@@ -19,11 +19,11 @@ from support.oidc.fake_issuer import WAIT_S, daemon_with, ffd, get
 from support.oidc.login import ADDRESS, PROJECT, flow_of, log_in
 
 from ffd import aio, connect
-from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal, Unavailable
 from ffd.host.sdk_files import sdk_files
+from ffd.portable.credentials import LoginFile, TokenSource
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.proto.ffd.v1.workflows_pb2 import StoryRequest
 from ffd.sdk.blob_store.client import BlobClient
@@ -165,7 +165,7 @@ def test_parallel_processes_and_threads_refresh_once_with_the_standalone_sdk(iss
         (home / "copy/ffd" / name).parent.mkdir(parents=True, exist_ok=True)
         (home / "copy/ffd" / name).write_bytes(content)
     file = log_in(issuer, refresh_at_s=0)
-    code = f"from ffd._portable.credentials import *; print(flush=True); print(TokenSource({ADDRESS!r}).token())"
+    code = f"from ffd.portable.credentials import *; print(flush=True); print(TokenSource({ADDRESS!r}).token())"
     with ThreadPoolExecutor(8) as pool:
         with file.locked():  # so that all of them find the stale token
             threads = [pool.submit(TokenSource(ADDRESS).token) for _ in range(8)]

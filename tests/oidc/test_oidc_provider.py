@@ -13,9 +13,9 @@ from support.servers import oidc_provider
 from support.servers.certificates import write_certificate
 
 from ffd import connect
-from ffd._portable import oauth
-from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.errors import Refusal
+from ffd.portable import oauth
+from ffd.portable.credentials import LoginFile, TokenSource
 
 pytestmark = pytest.mark.server
 

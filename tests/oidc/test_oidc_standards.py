@@ -12,14 +12,14 @@ from support.oidc.fake_issuer import FakeIssuer, daemon_with, ffd, get, public_j
 from support.oidc.tokens import GOOD, Verifier, encoded
 from support.servers.certificates import write_certificate
 
-from ffd._portable import oauth
-from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.client.login_flows import LoginFlow
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config import settings
 from ffd.plugins.auth.oidc import keys, userinfo
 from ffd.plugins.auth.oidc.auth import check_issuer
 from ffd.plugins.auth.oidc.settings import Issuer
+from ffd.portable import oauth
+from ffd.portable.credentials import LoginFile, TokenSource
 from ffd.proto.ffd.v1.login_pb2 import Provider
 
 pytestmark = pytest.mark.anyio

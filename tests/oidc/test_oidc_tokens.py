@@ -17,13 +17,13 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from support.oidc.fake_issuer import WRITERS, FakeIssuer, public_jwk
 from support.oidc.tokens import GOOD, Verifier, encoded
 
-from ffd._portable import oauth
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config import settings
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.auth.oidc import auth as auth_module
 from ffd.plugins.auth.oidc import keys
 from ffd.plugins.auth.tokens import TokenAuth, add_token
+from ffd.portable import oauth
 
 pytestmark = pytest.mark.anyio
 STRANGER = ec.generate_private_key(ec.SECP256R1())

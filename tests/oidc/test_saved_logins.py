@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from ffd._portable.credentials import Login, LoginFile
 from ffd.errors import Refusal
+from ffd.portable.credentials import Login, LoginFile
 
 
 @pytest.mark.parametrize("missing", Login._fields)

@@ -27,7 +27,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.offline import fsck
 from ffd.errors import Unavailable
 from ffd.host.config import settings
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.store.postgres import retention, schema
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.postgres.store import PostgresStore

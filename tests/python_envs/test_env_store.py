@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._runner.python_env.env_store import EnvStore
+from ffd.runner.python_env.env_store import EnvStore
 
 FORK = multiprocessing.get_context("fork")
 ENV_BYTES = 1_000

@@ -10,8 +10,8 @@ from support.servers.python39 import python39
 
 from ffd.api.operations.stack_capture import PROBE_MODULES
 from ffd.host.sdk_files import sdk_files
-from ffd.plugins._runtime import stack_hook
-from ffd.plugins._runtime.sender_program import sender_program
+from ffd.plugins.runtime import stack_hook
+from ffd.plugins.runtime.sender_program import sender_program
 
 ROOT = Path(__file__).parents[2]
 COMPILE = "import json, sys\nfor name, source in json.load(sys.stdin).items(): compile(source, name, 'exec')"
@@ -38,7 +38,7 @@ def sent_texts() -> dict[str, str]:
     files |= {f"submitted/{name}": content for name, content in stack_hook.submitted_files().items()}
     files["stack hook"] = stack_hook.hook_source(is_beside_sdk=True).encode()
     files["sender"] = sender_program("", "", (), ())
-    for module in (*PROBE_MODULES, "ffd.plugins._runtime.sdk_loader"):
+    for module in (*PROBE_MODULES, "ffd.plugins.runtime.sdk_loader"):
         files[module] = (ROOT / f"{module.replace('.', '/')}.py").read_bytes()
     return {name: content.decode() for name, content in files.items()}
 
@@ -48,7 +48,7 @@ def test_ruff_knows_every_file_that_is_sent_to_tasks():
     starts = {text[:200] for text in sent}
     sources = {str(path.relative_to(ROOT)): path.read_text() for path in ROOT.glob("ffd/**/*.py")}
     copied = {name for name, text in sources.items() if text and text[:200] in starts}
-    assert {"ffd/host/read_recorder.py", "ffd/plugins/_runtime/file_sender.py"} <= copied
+    assert {"ffd/host/read_recorder.py", "ffd/plugins/runtime/file_sender.py"} <= copied
     assert not copied - listed_files().keys()
 
 

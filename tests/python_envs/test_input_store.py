@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from ffd._runner.inputs.input_store import Entry
+from ffd.runner.inputs.input_store import Entry
 
 pytestmark = [pytest.mark.process, pytest.mark.safety, pytest.mark.slow]
 
 TASK = """
 import os, sys
 from pathlib import Path
-from ffd._runner.inputs.input_store import InputStore
+from ffd.runner.inputs.input_store import InputStore
 root, project, mode = sys.argv[1:]
 
 def fetch(path):

@@ -7,12 +7,12 @@ import sys
 import pytest
 from support.servers.python39 import python39
 
-from ffd._runner.python_env.project_commands import declared_commands
-from ffd._runner.python_env.requirements_files import RequirementSources
-from ffd._runner.python_env.uv_settings import UvSettings, build_paths
 from ffd.errors import Refusal
 from ffd.host.sdk_files import sdk_files
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.runner.python_env.project_commands import declared_commands
+from ffd.runner.python_env.requirements_files import RequirementSources
+from ffd.runner.python_env.uv_settings import UvSettings, build_paths
 
 MEMBERS = 'members = ["libs/[a-z]*", "x"]'
 TOML_1_1 = f"[tool.uv]\nworkspace = {{\n  {MEMBERS},\n}}\n"
@@ -56,7 +56,7 @@ def test_the_zipped_sdk_has_a_private_parser(is_oldest, tmp_path):
     (tmp_path / "sdk.zip").write_bytes(base64.b64decode(sdk_map()["binaryData"]["sdk.zip"]))
     (tmp_path / "tomli.py").write_text("OWNER = 'user'")
     code = (
-        "import sys; sys.path.insert(0, 'sdk.zip'); from ffd._runner.python_env.uv_settings import UvSettings;"
+        "import sys; sys.path.insert(0, 'sdk.zip'); from ffd.runner.python_env.uv_settings import UvSettings;"
         "print(*UvSettings(sys.argv[1]).members); import tomli; print(tomli.OWNER)"
     )
     command = [python39() if is_oldest else sys.executable, "-ES", "-c", code, TOML_1_1]

@@ -11,8 +11,8 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
 from ffd.display.document import readable
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 

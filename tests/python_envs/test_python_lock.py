@@ -19,13 +19,13 @@ import pytest
 import uv
 from support.python_envs.tiny_wheels import publish, wheel
 
-from ffd._runner.python_env import locking, uv_runner
-from ffd._runner.python_env.build_inputs import BuildInputs, current
-from ffd._runner.python_env.project_commands import declared_commands
-from ffd._runner.python_env.requirements_files import RequirementSources
-from ffd._runner.python_env.setup import CODE_ROOT
-from ffd._runner.python_env.uv_runner import Uv, is_usable
 from ffd.errors import Refusal
+from ffd.runner.python_env import locking, uv_runner
+from ffd.runner.python_env.build_inputs import BuildInputs, current
+from ffd.runner.python_env.project_commands import declared_commands
+from ffd.runner.python_env.requirements_files import RequirementSources
+from ffd.runner.python_env.setup import CODE_ROOT
+from ffd.runner.python_env.uv_runner import Uv, is_usable
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

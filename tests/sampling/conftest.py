@@ -5,7 +5,7 @@ import shutil
 import pytest
 from support.sampling import nvml_stand_in
 
-from ffd._runner.sampling import gpus
+from ffd.runner.sampling import gpus
 
 
 @pytest.fixture(scope="session")
@@ -20,6 +20,6 @@ def driver(library: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> dict[str
     """Install the stand-in, and let the program that reads it do so a hundred times a second."""
     for name, value in library.items():
         monkeypatch.setenv(name, value)
-    faster = "import ffd._runner.sampling.nvml as n; n.INTERVAL_S, n.MAX_CPU_SHARE = 0.01, 1; main("
+    faster = "import ffd.runner.sampling.nvml as n; n.INTERVAL_S, n.MAX_CPU_SHARE = 0.01, 1; main("
     monkeypatch.setattr(gpus, "START", gpus.START.replace("main(", faster))
     return library

@@ -17,14 +17,14 @@ import msgspec
 import pytest
 from support.sampling.nvml_stand_in import set_devices
 
-from ffd._runner.sampling import container, gpus, handover, merging, nvml
-from ffd._runner.sampling.gpus import GpuMonitor
 from ffd.core.model import AttemptId
-from ffd.plugins._runtime.local.host import process_use
-from ffd.plugins._runtime.local.host.process_use import Process, ProcessMeter, ProcessScanner
-from ffd.plugins._runtime.local.host.use_sampler import Target, UseSampler
 from ffd.plugins.interfaces import use_samples
 from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
+from ffd.plugins.runtime.local.host import process_use
+from ffd.plugins.runtime.local.host.process_use import Process, ProcessMeter, ProcessScanner
+from ffd.plugins.runtime.local.host.use_sampler import Target, UseSampler
+from ffd.runner.sampling import container, gpus, handover, merging, nvml
+from ffd.runner.sampling.gpus import GpuMonitor
 
 pytestmark = pytest.mark.process
 

@@ -6,7 +6,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 from obstore.store import S3Store
 
-from ffd._runner.s3.checks import check_access
+from ffd.runner.s3.checks import check_access
 
 
 @pytest.mark.process

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._portable.checkpoint_dir import CheckpointLink, can_link
-from ffd._runner.artifacts.leftovers import stored_leftovers
-from ffd._runner.s3.copier import files_in
 from ffd.errors import Refusal
+from ffd.portable.checkpoint_dir import CheckpointLink, can_link
+from ffd.runner.artifacts.leftovers import stored_leftovers
+from ffd.runner.s3.copier import files_in
 
 FILES = {"a": "1", "b/c": "2", "b/d": "3", "inner": "2", "outer/e": "4"}
 

@@ -9,13 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._runner.kept import watch
-from ffd._runner.kept.files import find_markers, step_of, verify
-from ffd._runner.kept.links import CheckpointLinks
-from ffd._runner.kept.next_save import NextSave
-from ffd._runner.kept.space import SpaceGuard
-from ffd._runner.setup import StagingError
 from ffd.plugins.support import workflow_directories
+from ffd.runner.kept import watch
+from ffd.runner.kept.files import find_markers, step_of, verify
+from ffd.runner.kept.links import CheckpointLinks
+from ffd.runner.kept.next_save import NextSave
+from ffd.runner.kept.space import SpaceGuard
+from ffd.runner.setup import StagingError
 
 pytestmark = pytest.mark.safety
 

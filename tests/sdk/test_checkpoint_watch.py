@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from ffd._runner import checkpoint_watch
-from ffd._runner.checkpoint_watch import CheckpointWatch, newest_checkpoint_s
+from ffd.runner import checkpoint_watch
+from ffd.runner.checkpoint_watch import CheckpointWatch, newest_checkpoint_s
 
 SAVED = """last.pt state.json step.txt checkpoint-500/model.safetensors step-9/__0_0.distcp
 lightning_logs/version_0/checkpoints/epoch=1.ckpt logs/run/last.ckpt 100/default/d/0a1b"""

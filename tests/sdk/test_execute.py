@@ -17,10 +17,10 @@ from support.forked_cli import run_ffd
 from support.waiting import TIMEOUT_S, eventually
 
 import ffd
-from ffd._portable.contexts import state_address
-from ffd._portable.local_daemon import is_listening
 from ffd.errors import Refusal, Unavailable
 from ffd.host.sdk_files import sdk_files
+from ffd.portable.contexts import state_address
+from ffd.portable.local_daemon import is_listening
 from ffd.sdk.calls import format_validation_error
 from ffd.sdk.installed import saved_reads
 

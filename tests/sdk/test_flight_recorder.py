@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import pytest
 
 import ffd
-from ffd._runner.flight_recorder import dumps, report
-from ffd._runner.flight_recorder.dumps import UNKNOWN, Job, RankState, read_dump
 from ffd.daemon.backend.staging import parse_dumps
 from ffd.errors import Refusal
+from ffd.runner.flight_recorder import dumps, report
+from ffd.runner.flight_recorder.dumps import UNKNOWN, Job, RankState, read_dump
 
 JOB = Job(world_size=4, started_s=1_000, directory="/runs/7/train.0.1.0.work")
 SDK = str(Path(ffd.__file__).parents[1])

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from ffd._runner.artifacts.gang_changes import InitialFiles
+from ffd.runner.artifacts.gang_changes import InitialFiles
 
 NAMES = ("a", "b", "d/a", "d/b", "d/e/a", "f/a")
 

@@ -17,13 +17,13 @@ from types import SimpleNamespace
 import pytest
 from support import effort
 
-from ffd._portable.checkpoint_dir import CheckpointLink
-from ffd._runner.artifacts import gang_store, room, space_wait, store
-from ffd._runner.artifacts.gang_store import TEMPORARY
-from ffd._runner.function_files import FunctionFiles
-from ffd._runner.setup import Setup, StagingError
 from ffd.errors import Refusal
-from ffd.plugins._runtime.wrapper_report import parse_artifacts
+from ffd.plugins.runtime.wrapper_report import parse_artifacts
+from ffd.portable.checkpoint_dir import CheckpointLink
+from ffd.runner.artifacts import gang_store, room, space_wait, store
+from ffd.runner.artifacts.gang_store import TEMPORARY
+from ffd.runner.function_files import FunctionFiles
+from ffd.runner.setup import Setup, StagingError
 from ffd.sdk.blob_store import transfer
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.manifest import MAGIC, decode_manifest

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._portable.outside_links import may_follow
+from ffd.portable.outside_links import may_follow
 
 SETTINGS = "HF_TOKEN=hf_madeup_0123456789\n"
 PEM = "-----BEGIN {0}-----\nbWFkZXVw\n-----END {0}-----\n".format

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from ffd._portable.command_words import parse_command, parse_imports
-from ffd._portable.program_files import TEXTS_COUNT, has_name, program_files, shell_scripts, used_files
+from ffd.portable.command_words import parse_command, parse_imports
+from ffd.portable.program_files import TEXTS_COUNT, has_name, program_files, shell_scripts, used_files
 
 PROJECT = {
     "job.sh": b"python tools/train.py --config=conf.yaml  \n# sh old.sh",

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._portable.checkpoint_dir import CheckpointLink
-from ffd._runner import progress_watch
+from ffd.portable.checkpoint_dir import CheckpointLink
+from ffd.runner import progress_watch
 
 
 def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

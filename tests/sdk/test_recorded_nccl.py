@@ -14,13 +14,13 @@ from support import recorded_hangs
 from support.gpus.nccl_pytorch import VERSIONS
 from support.hang_cases import CASES, Case, Outcome, ranks_in
 
-from ffd._runner.flight_recorder import report
-from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
 from ffd.core.causes.program_error import error_line, excerpt, has_lost_peer
 from ffd.core.reports import DumpsRead, ReplicaExited, ReplicaStarted
 from ffd.core.row_parts.rank_states import ReplicaDumps
 from ffd.daemon.backend.staging import parse_dumps
+from ffd.runner.flight_recorder import report
+from ffd.runner.flight_recorder.dumps import read_dump
 from ffd.testing.builders import attempt, from_yaml, nodes, submit
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.views.why import explain

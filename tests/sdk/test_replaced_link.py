@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._portable.checkpoint_dir import CheckpointLink
+from ffd.portable.checkpoint_dir import CheckpointLink
 
 OLD, NEW = {"step": "1", "old/a": "1", "both/a": "1"}, {"step": "2", "new/a": "2", "both/b": "2"}
 

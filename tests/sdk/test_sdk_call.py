@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.sdk.sdk_fakes import TIMEOUT_S
 
-from ffd.plugins._runtime.exit_report import read_outputs
+from ffd.plugins.runtime.exit_report import read_outputs
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

@@ -13,9 +13,9 @@ from grpclib.const import Status
 from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Gate, Hold, Reject, Task, in_background
 
 import ffd.aio
-from ffd._portable.keepalive import WAITING_NOTICE
-from ffd._runner import keepalive
 from ffd.errors import Refusal, Unavailable
+from ffd.portable.keepalive import WAITING_NOTICE
+from ffd.runner import keepalive
 from ffd.sdk.errors import Superseded
 from ffd.sdk.retry import FIRST_DELAY_S, MAX_DELAY_S, delays_s
 from ffd.sdk.task_api.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live

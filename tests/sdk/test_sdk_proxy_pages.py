@@ -8,8 +8,8 @@ from email.utils import formatdate
 
 import pytest
 
-from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import Refusal
+from ffd.runner.daemon_link import DaemonLink
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.sdk.context import read_env

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 import ffd
-from ffd._runner.service_role import Service, probe
-from ffd._runner.setup import StagingError
+from ffd.runner.service_role import Service, probe
+from ffd.runner.setup import StagingError
 
 pytestmark = pytest.mark.process
 

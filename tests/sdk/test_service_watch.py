@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from support.waiting import eventually
 
-from ffd._runner import service_restarts, service_watch
-from ffd._runner.service_restarts import Restart, RestartReporter
-from ffd._runner.service_watch import Watch, Watched
 from ffd.errors import Unavailable
+from ffd.runner import service_restarts, service_watch
+from ffd.runner.service_restarts import Restart, RestartReporter
+from ffd.runner.service_watch import Watch, Watched
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

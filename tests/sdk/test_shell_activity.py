@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from support.waiting import eventually
 
-from ffd._runner.shell import FILES, USED, activity
-from ffd._runner.shell.activity import Activity
-from ffd._runner.shell.files import collect_changes
-from ffd._runner.shell.sessions import STEADY_COUNT
 from ffd.cli.debugging.ssh_channels import MARK_USE
+from ffd.runner.shell import FILES, USED, activity
+from ffd.runner.shell.activity import Activity
+from ffd.runner.shell.files import collect_changes
+from ffd.runner.shell.sessions import STEADY_COUNT
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]
 JOB = """
@@ -200,7 +200,7 @@ def test_a_shell_that_nobody_enters_ends_and_keeps_its_changed_files(tmp_path: P
     (tmp_path / "work/link").symlink_to("/")
     settings = {"idle": "10ms", "idle_s": 0.01, "root": str(tmp_path / "work"), "since_ns": 0}
     (tmp_path / "settings.json").write_text(json.dumps(settings))
-    code = f"from ffd._runner.shell.main import main; main({str(tmp_path)!r}, 'serve')"
+    code = f"from ffd.runner.shell.main import main; main({str(tmp_path)!r}, 'serve')"
     env = {**os.environ, "FFD_SPOOL_DIR": str(tmp_path), "FFD_RUN": "shell.1"}
     result = subprocess.run(
         [sys.executable, "-c", code], env=env, capture_output=True, text=True, timeout=120, check=True

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ffd._portable.shell_files import load_shell
-from ffd._runner.python_env.install import PIP_SCRIPT
 from ffd.host.sdk_files import sdk_archive, sdk_files
+from ffd.portable.shell_files import load_shell
+from ffd.runner.python_env.install import PIP_SCRIPT
 
 
 def load(directory: Path, text: str, **values: object) -> str:
@@ -34,6 +34,6 @@ def test_a_placeholder_needs_a_value(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_file_is_read_from_the_archive_that_pods_mount(tmp_path: Path) -> None:
     (tmp_path / "sdk.zip").write_bytes(sdk_archive(sdk_files()))
-    program = "import sys; sys.path += sys.argv[1:]; from ffd._runner.python_env.install import *; print(PIP_SCRIPT)"
+    program = "import sys; sys.path += sys.argv[1:]; from ffd.runner.python_env.install import *; print(PIP_SCRIPT)"
     output = subprocess.check_output([sys.executable, "-I", "-S", "-c", program, tmp_path / "sdk.zip"], text=True)
     assert output == f"{PIP_SCRIPT}\n"

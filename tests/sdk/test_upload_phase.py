@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._runner.artifacts import store
+from ffd.runner.artifacts import store
 
 
 def test_a_task_with_gpus_repeats_its_phase_without_an_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> None:

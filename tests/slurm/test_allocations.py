@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from ffd.core.effects import BatchWaiting
 from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.core.spec import Gang, Resources
-from ffd.plugins._runtime.slurm import allocations, commands, layout, protocol
-from ffd.plugins._runtime.slurm.pools import pools_of
-from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
-from ffd.plugins._runtime.slurm.workers import Worker
+from ffd.plugins.runtime.slurm import allocations, commands, layout, protocol
+from ffd.plugins.runtime.slurm.pools import pools_of
+from ffd.plugins.runtime.slurm.settings import PoolSettings, SlurmSettings
+from ffd.plugins.runtime.slurm.workers import Worker
 from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.process

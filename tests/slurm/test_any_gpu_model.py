@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from ffd.core.cluster.substitute_gpus import is_substitute
 from ffd.core.effects import BatchWaiting
 from ffd.core.spec import Gang
-from ffd.plugins._runtime.slurm import commands, sbatch
-from ffd.plugins._runtime.slurm.job import Job
-from ffd.plugins._runtime.slurm.planner import Holding, Refusals, key_of, plan
-from ffd.plugins._runtime.slurm.pool_health import PoolHealth
-from ffd.plugins._runtime.slurm.pools import pools_of
-from ffd.plugins._runtime.slurm.protocol import Request
-from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
+from ffd.plugins.runtime.slurm import commands, sbatch
+from ffd.plugins.runtime.slurm.job import Job
+from ffd.plugins.runtime.slurm.planner import Holding, Refusals, key_of, plan
+from ffd.plugins.runtime.slurm.pool_health import PoolHealth
+from ffd.plugins.runtime.slurm.pools import pools_of
+from ffd.plugins.runtime.slurm.protocol import Request
+from ffd.plugins.runtime.slurm.settings import PoolSettings, SlurmSettings
 from ffd.testing.builders import gpus
 
 GRES = {

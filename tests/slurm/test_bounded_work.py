@@ -11,17 +11,17 @@ import pytest
 import ffd
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited, ReplicaStarted
-from ffd.plugins._runtime.lost_output import CUT, UNREAD
-from ffd.plugins._runtime.slurm import layout, planner, protocol, replicas, workers
-from ffd.plugins._runtime.slurm.allocations import Allocations
-from ffd.plugins._runtime.slurm.job import Job
-from ffd.plugins._runtime.slurm.listener import Listener
-from ffd.plugins._runtime.slurm.log_copy import LogCopies
-from ffd.plugins._runtime.slurm.preparations import Preparations
-from ffd.plugins._runtime.slurm.scripts import wrapper_client
-from ffd.plugins._runtime.slurm.scripts.job_log import Disk, JobLog
-from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime.lost_output import CUT, UNREAD
+from ffd.plugins.runtime.slurm import layout, planner, protocol, replicas, workers
+from ffd.plugins.runtime.slurm.allocations import Allocations
+from ffd.plugins.runtime.slurm.job import Job
+from ffd.plugins.runtime.slurm.listener import Listener
+from ffd.plugins.runtime.slurm.log_copy import LogCopies
+from ffd.plugins.runtime.slurm.preparations import Preparations
+from ffd.plugins.runtime.slurm.scripts import wrapper_client
+from ffd.plugins.runtime.slurm.scripts.job_log import Disk, JobLog
+from ffd.plugins.runtime.slurm.settings import SlurmSettings
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
 HOUR_MS = 3_600_000

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd.plugins._runtime.local.container import Container
-from ffd.plugins._runtime.local.exec_monitor import CONTAINER, in_container
-from ffd.plugins._runtime.local.images import Images
+from ffd.plugins.runtime.local.container import Container
+from ffd.plugins.runtime.local.exec_monitor import CONTAINER, in_container
+from ffd.plugins.runtime.local.images import Images
 from ffd.testing.builders import gpus
 
 

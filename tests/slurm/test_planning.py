@@ -12,10 +12,10 @@ from ffd.core.role_request import joined
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources
 from ffd.errors import WrongSettings
-from ffd.plugins._runtime.slurm import commands
-from ffd.plugins._runtime.slurm.planner import Holding, Refusals, as_elastic, key_of, plan
-from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, pools_of
-from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
+from ffd.plugins.runtime.slurm import commands
+from ffd.plugins.runtime.slurm.planner import Holding, Refusals, as_elastic, key_of, plan
+from ffd.plugins.runtime.slurm.pools import UNKNOWN_BYTES, pools_of
+from ffd.plugins.runtime.slurm.settings import PoolSettings, SlurmSettings
 from ffd.testing.builders import gpus
 
 HOUR_MS = 3_600_000

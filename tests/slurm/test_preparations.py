@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local.images import Images
-from ffd.plugins._runtime.slurm.preparations import Preparations
+from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins.runtime.local.images import Images
+from ffd.plugins.runtime.slurm.preparations import Preparations
 
 
 def test_an_image_is_pulled_once_while_tasks_wait_for_it_and_again_for_later_tasks():

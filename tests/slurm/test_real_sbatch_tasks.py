@@ -14,7 +14,7 @@ from support.servers.slurm import ACCOUNTING, LOGIN, UID, kill
 from support.slurm.slurm_user import slurm_user, until
 
 from ffd.compiler.sbatch import EXCLUDED_FIELDS
-from ffd.plugins._runtime.slurm.scripts.poller import ACCOUNTING_POLLS_COUNT
+from ffd.plugins.runtime.slurm.scripts.poller import ACCOUNTING_POLLS_COUNT
 
 SETTINGS = '[slurm]\npoll_ms = "2s"\n'
 CONF = (*ACCOUNTING, "DefMemPerCPU=100", "AuthInfo=cred_expire=5", "MessageTimeout=5")

@@ -8,7 +8,7 @@ import pytest
 from support.servers.slurm import AMD_GPUS, SYSTEM_PATH, mixed_gpus
 from support.slurm.slurm_user import slurm_user, until
 
-from ffd.plugins._runtime.slurm.allocations import UNCLAIMED_S
+from ffd.plugins.runtime.slurm.allocations import UNCLAIMED_S
 
 SETTINGS = '[slurm]\nidle_ms = "5s"\npoll_ms = "2s"\n'
 # The A100s of n3 are too small for this program.

@@ -9,11 +9,11 @@ import pytest
 
 from ffd.core.workflow.retries.retry_rules import FINAL_CAUSES
 from ffd.host.variables import slurm_settings
-from ffd.plugins._runtime.slurm.scripts.history import History
-from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
-from ffd.plugins._runtime.slurm.scripts.status import Description, Row, _queued_row
-from ffd.plugins._runtime.slurm.scripts.submission import Submission
-from ffd.plugins._runtime.slurm.scripts.wrapper_client import SharedWrapper, Unpack
+from ffd.plugins.runtime.slurm.scripts.history import History
+from ffd.plugins.runtime.slurm.scripts.output_files import Position, paths_of, read_lines
+from ffd.plugins.runtime.slurm.scripts.status import Description, Row, _queued_row
+from ffd.plugins.runtime.slurm.scripts.submission import Submission
+from ffd.plugins.runtime.slurm.scripts.wrapper_client import SharedWrapper, Unpack
 
 NOW_S = 1_000_000
 FAILED = "sbatch: error: Batch job submission failed:"

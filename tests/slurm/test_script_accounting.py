@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from ffd.plugins._runtime.slurm.scripts import poller
+from ffd.plugins.runtime.slurm.scripts import poller
 
 
 @pytest.mark.anyio

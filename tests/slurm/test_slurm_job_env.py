@@ -3,7 +3,7 @@
 import random
 
 from ffd.host.variables import inheritable
-from ffd.plugins._runtime.slurm.job_env import for_job, for_task
+from ffd.plugins.runtime.slurm.job_env import for_job, for_task
 
 SET_ON_NODE = {"HOSTNAME": "node3", "TMPDIR": "/job/7", "SLURM_TMPDIR": "/job/7", "LOCAL_SCRATCH": "/nvme"}
 

@@ -6,10 +6,10 @@ import pytest
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.local.exec_process import MonitorStopped
-from ffd.plugins._runtime.slurm.protocol import Interrupt
-from ffd.plugins._runtime.slurm.streams import _failure
-from ffd.plugins._runtime.slurm.worker import _with_cause
+from ffd.plugins.runtime.local.exec_process import MonitorStopped
+from ffd.plugins.runtime.slurm.protocol import Interrupt
+from ffd.plugins.runtime.slurm.streams import _failure
+from ffd.plugins.runtime.slurm.worker import _with_cause
 
 ATTEMPT = AttemptId(1, "t", 0, 1)
 

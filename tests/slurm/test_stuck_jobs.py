@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ffd.plugins._runtime.slurm.scripts import poller
-from ffd.plugins._runtime.slurm.scripts.history import History
-from ffd.plugins._runtime.slurm.scripts.status import Row
+from ffd.plugins.runtime.slurm.scripts import poller
+from ffd.plugins.runtime.slurm.scripts.history import History
+from ffd.plugins.runtime.slurm.scripts.status import Row
 
 
 @pytest.mark.anyio

@@ -6,8 +6,8 @@ import pytest
 from support.conformance.runtime_worlds import A, launch_of
 
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.slurm import commands
-from ffd.plugins._runtime.slurm.temporary_dirs import TemporaryDirs
+from ffd.plugins.runtime.slurm import commands
+from ffd.plugins.runtime.slurm.temporary_dirs import TemporaryDirs
 from ffd.testing.conformance.runtime import attempt_of
 
 pytestmark = pytest.mark.safety

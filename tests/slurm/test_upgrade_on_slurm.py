@@ -18,7 +18,7 @@ from support.slurm.slurm_faults import SMALL, settings
 from support.slurm.slurm_user import User, slurm_user, until
 
 from ffd import __version__
-from ffd.plugins._runtime.slurm import layout
+from ffd.plugins.runtime.slurm import layout
 
 OTHER_VERSION = "0.12.99"
 

@@ -14,14 +14,14 @@ import pytest
 
 import ffd
 from ffd.host import sdk_files
-from ffd.plugins._runtime.slurm import layout, worker_copies
-from ffd.plugins._runtime.slurm.worker_copies import GUARD_MODULE, WorkerCopies
+from ffd.plugins.runtime.slurm import layout, worker_copies
+from ffd.plugins.runtime.slurm.worker_copies import GUARD_MODULE, WorkerCopies
 
 # It prints the files that a worker uses, other than those of Python itself.
 USED_FILES = """
 import sys, sysconfig
-import anyio._backends._asyncio, ffd.plugins._runtime.slurm.worker
-from ffd.plugins._runtime.local.sdk_copy import SdkCopy
+import anyio._backends._asyncio, ffd.plugins.runtime.slurm.worker
+from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 from ffd.plugins.support import py_spy, python_envs
 SdkCopy()
 files = [getattr(module, "__file__", None) for module in list(sys.modules.values())]

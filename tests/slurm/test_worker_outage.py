@@ -10,10 +10,10 @@ import pytest
 import ffd
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.slurm import layout, outage, protocol, workers
-from ffd.plugins._runtime.slurm.job import Job
-from ffd.plugins._runtime.slurm.listener import Listener
-from ffd.plugins._runtime.slurm.replicas import _left_by
+from ffd.plugins.runtime.slurm import layout, outage, protocol, workers
+from ffd.plugins.runtime.slurm.job import Job
+from ffd.plugins.runtime.slurm.listener import Listener
+from ffd.plugins.runtime.slurm.replicas import _left_by
 
 pytestmark = pytest.mark.safety
 

@@ -10,15 +10,15 @@ import time
 import pytest
 
 from ffd.core.model import AttemptId
-from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, trim
-from ffd.plugins._runtime.slurm import journal, protocol, tls
-from ffd.plugins._runtime.slurm.guard import Lease
-from ffd.plugins._runtime.slurm.log_copy import LogCopies, read_log
-from ffd.plugins._runtime.slurm.node_runtime import has_shared_locks
-from ffd.plugins._runtime.slurm.preparations import Preparations
-from ffd.plugins._runtime.slurm.replicas import Replicas
-from ffd.plugins._runtime.slurm.workers import Worker
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime.log_truncation import MIN_LIMIT_BYTES, trim
+from ffd.plugins.runtime.slurm import journal, protocol, tls
+from ffd.plugins.runtime.slurm.guard import Lease
+from ffd.plugins.runtime.slurm.log_copy import LogCopies, read_log
+from ffd.plugins.runtime.slurm.node_runtime import has_shared_locks
+from ffd.plugins.runtime.slurm.preparations import Preparations
+from ffd.plugins.runtime.slurm.replicas import Replicas
+from ffd.plugins.runtime.slurm.workers import Worker
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
 
@@ -152,7 +152,7 @@ def test_a_worker_that_ignores_a_ping_is_unheard_until_its_next_message(monkeypa
     def hear(message: object = None) -> None:
         worker.heard_at_s = time.monotonic()
 
-    monkeypatch.setattr("ffd.plugins._runtime.slurm.workers.PING_TIMEOUT_S", 0)
+    monkeypatch.setattr("ffd.plugins.runtime.slurm.workers.PING_TIMEOUT_S", 0)
     worker = Worker("job", "n0", "", None)
     worker.is_ready = True
     asyncio.run(worker.ping())

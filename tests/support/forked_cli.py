@@ -26,7 +26,7 @@ TIMEOUT_S = 120  # in addition to the command's own --timeout
 PRELOADED = (
     "anyio._backends._asyncio", "anyio._core._sockets", "ffd.cli.lifecycle.temporary", "ffd.cli.main",
     "ffd.cli.running.one_line.results", "ffd.cli.running.run", "ffd.daemon.app", "ffd.daemon.bootstrap",
-    "ffd.compiler.source", "ffd.client.client", "ffd.views.explain.answers", "ffd.plugins._runtime.local.runtime",
+    "ffd.compiler.source", "ffd.client.client", "ffd.views.explain.answers", "ffd.plugins.runtime.local.runtime",
     "ffd.plugins.store.sqlite.store",
 )  # fmt: skip
 SERVER_ENV = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}  # a copy from before any test changes it

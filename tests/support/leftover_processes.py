@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd.plugins._runtime.local.processes import pidfd_open, pidfd_send_signal
+from ffd.plugins.runtime.local.processes import pidfd_open, pidfd_send_signal
 
 SESSION_ID = 2**40 + secrets.randbits(40)
 IS_SUPPORTED = sys.platform == "linux"

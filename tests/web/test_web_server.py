@@ -124,7 +124,7 @@ def test_notifications_carry_the_link(form, field, start, monkeypatch):
 
 def test_the_policy_allows_only_a_providers_own_endpoints(monkeypatch):
     found = {"token_endpoint": "https://tokens.test/t", "revocation_endpoint": "https://a;script-src/r"}
-    monkeypatch.setattr("ffd._portable.oauth.discover", lambda issuer, ca_file: found)
+    monkeypatch.setattr("ffd.portable.oauth.discover", lambda issuer, ca_file: found)
     monkeypatch.setattr("ffd.api.web.site.DISCOVERY_WAIT_S", 120)
     (provider,) = Site([SimpleNamespace(issuer="https://sso.test:8443/realm", ca_file="")])._providers
     assert anyio.run(provider.origins) == {"https://sso.test:8443", "https://tokens.test"}

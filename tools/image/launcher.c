@@ -4,7 +4,7 @@
  *     DIR/bin/python3 ARGS  ->  DIR/lib/ld.so --library-path DIR/lib --argv0 DIR/bin/python3 DIR/libexec/python3 ARGS
  *
  * The libraries in LD_PRELOAD and LD_AUDIT need the image's libc, so these variables get the prefix FFD_HIDDEN_, which
- * `ffd._runner.sidecar.environment` removes again. The rest of the environment is left as it is for the task's program.
+ * `ffd.runner.sidecar.environment` removes again. The rest of the environment is left as it is for the task's program.
  */
 #include <limits.h>
 #include <stdio.h>

@@ -12,13 +12,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ffd._runner.shell import TASK_COMMAND
 from ffd.api.auth import inherited_env
 from ffd.api.auth.operation_table import OPERATIONS
 from ffd.api.auth.permissions import ALL, owner_of
 from ffd.api.auth.request_context import RequestContext
 from ffd.core.pages import Explain, WorkflowPage
 from ffd.errors import FfdError
+from ffd.runner.shell import TASK_COMMAND
 
 TRIAL_TIMEOUT = "2m"
 

@@ -20,8 +20,8 @@ from typing import Any
 
 import msgspec
 
-from ffd._portable import tcp
 from ffd.errors import PluginError, Refusal, WrongSettings
+from ffd.portable import tcp
 from ffd.protocol.address import Address, parse_listener
 
 GRPC_SCHEMES = ("unix", "grpc", "grpcs")

@@ -29,7 +29,6 @@ from h2.events import RequestReceived, StreamReset
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
-from ffd._portable import tcp
 from ffd.api.access import Access
 from ffd.api.auth.forwarding import Forwarding
 from ffd.api.connections import protocol_sniffer
@@ -42,6 +41,7 @@ from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd.api.operations.exec_sessions import ExecSession
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.portable import tcp
 from ffd.protocol import heartbeats, notes
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto

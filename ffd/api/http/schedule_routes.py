@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import asdict, replace
 
-from ffd._portable.subworkflow_files import as_text
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Int, Scope
 from ffd.api.http.validation import validation_error
 from ffd.errors import Refusal
+from ffd.portable.subworkflow_files import as_text
 from ffd.protocol.param_fields import ParamField, param_field
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleSource, Timetable
 from ffd.protocol.shapes import Submission, SubmitResult

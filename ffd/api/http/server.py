@@ -26,7 +26,6 @@ import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
-from ffd._portable.addresses import split_address
 from ffd.api.auth.forwarding import Forwarding
 from ffd.api.connections.listen import BACKLOG, BoundSocket
 from ffd.api.http.page_routes import PROVIDERS_ROUTE
@@ -39,6 +38,7 @@ from ffd.api.limits import MAX_HEADER_BYTES, ApiLimits, header_too_large, limit_
 from ffd.api.server_context import ServerContext
 from ffd.api.web.site import Site, is_site_path
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
+from ffd.portable.addresses import split_address
 from ffd.protocol import notes
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.problem import Problem, problem

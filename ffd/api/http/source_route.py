@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 
-from ffd._portable.subworkflow_files import as_text
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Scope
 from ffd.api.operations.run_source import run_source
+from ffd.portable.subworkflow_files import as_text
 from ffd.protocol.param_fields import ParamField, param_field
 
 

@@ -15,8 +15,8 @@ from typing import Any
 import anyio
 import anyio.to_thread
 
-from ffd._portable.artifact_checksums import changed_error, is_unchanged
 from ffd.api.operations.artifact_files import ArtifactFiles, Entry, Stamp
+from ffd.portable.artifact_checksums import changed_error, is_unchanged
 
 REMEMBERED_COUNT = 64  # artifacts
 REMEMBERED_FILES_COUNT = 200_000

@@ -9,12 +9,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from ffd._portable.background_jobs import with_checked_waits
 from ffd.compiler.expansion import task_maps
 from ffd.compiler.script import compile_script
 from ffd.compiler.source import parse_source
 from ffd.compiler.source.used_documents import used_documents
 from ffd.core.expr import ExprError
+from ffd.portable.background_jobs import with_checked_waits
 from ffd.protocol.shapes import Submission
 
 _ONE_WORD = re.compile(r"[^\s*?\[]+")

@@ -1,6 +1,6 @@
 """Collect the Python stacks of an attempt's replicas and group equal ones, for `ffd stack` and the idle timeout.
 
-The runtime's `exec` starts Python in each replica, and `ffd.plugins._runtime.stack_probe` arrives on its stdin. The
+The runtime's `exec` starts Python in each replica, and `ffd.plugins.runtime.stack_probe` arrives on its stdin. The
 probe therefore always has the daemon's version. Its output comes from inside the task, so it is validated like any
 other input.
 """
@@ -27,9 +27,9 @@ OUTPUT_BYTES = 4 << 20  # of one probe
 NOT_FOUND = 127
 NO_PROCESS = "no process is running"
 PROBE_MODULES = (
-    "ffd._portable.masker",
+    "ffd.portable.masker",
     "ffd.plugins.support.py_spy",
-    "ffd.plugins._runtime.stack_probe",
+    "ffd.plugins.runtime.stack_probe",
 )
 LOADER = """import sys
 if sys.version_info < (3, 8):

@@ -4,7 +4,11 @@ The items of a task, its *workers*, share one list of values. Each reports the v
 position of the next. `ValueRequest` describes the fields.
 """
 
-from ffd._portable.work_queue import (
+from ffd.api.access import Access
+from ffd.api.limits import check_name, check_non_negative
+from ffd.core.reports import ValueRequested
+from ffd.errors import Refusal
+from ffd.portable.work_queue import (
     MAX_ERROR_CHARS,
     MAX_INPUT_CHARS,
     MAX_INPUTS_COUNT,
@@ -12,10 +16,6 @@ from ffd._portable.work_queue import (
     MAX_NEXT_LABELS_COUNT,
     MAX_VALUES_COUNT,
 )
-from ffd.api.access import Access
-from ffd.api.limits import check_name, check_non_negative
-from ffd.core.reports import ValueRequested
-from ffd.errors import Refusal
 from ffd.protocol.work_queue import TakenValue, ValueRequest
 
 

@@ -16,10 +16,10 @@ import re
 from collections.abc import Mapping
 from functools import cache
 
-from ffd._portable.command_words import CODE_SUFFIXES, COMMENT, SHELL_SUFFIXES, join_path, parse_command
-from ffd._portable.program_files import FILE_BYTES, FILES_COUNT, Read, locate, program_files
 from ffd.core.spec import Task
 from ffd.core.spec_rules.command_text import command_of
+from ffd.portable.command_words import CODE_SUFFIXES, COMMENT, SHELL_SUFFIXES, join_path, parse_command
+from ffd.portable.program_files import FILE_BYTES, FILES_COUNT, Read, locate, program_files
 
 VARIABLE = "FFD_CHECKPOINT_DIR"
 SCANNED_BYTES = 16 << 20  # for all tasks of a workflow; the programs of further tasks are unknown

@@ -21,7 +21,7 @@ from ffd.errors import Refusal
 from ffd.protocol.shapes import PENDING_CODE, CodeRequest, NeededFileShape, Submission
 
 if TYPE_CHECKING:
-    from ffd._portable.program_problems import NeededFile
+    from ffd.portable.program_problems import NeededFile
     from ffd.sdk.snapshots.archive import Archive
 
 

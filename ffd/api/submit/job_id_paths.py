@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ffd._portable.command_words import SHELL_SUFFIXES, join_path, parse_command
-from ffd._portable.program_files import FILE_BYTES, Read
-from ffd._portable.shell_commands import ShellCommand, ShellScript
 from ffd.errors import Refusal
+from ffd.portable.command_words import SHELL_SUFFIXES, join_path, parse_command
+from ffd.portable.program_files import FILE_BYTES, Read
+from ffd.portable.shell_commands import ShellCommand, ShellScript
 
 FILES_COUNT = 32  # Further scripts of a task are not read.
 NESTING_COUNT = 3  # levels of code inside one script

@@ -21,11 +21,6 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, join_path, parse_command
-from ffd._portable.cut_off_commands import script_file_warnings
-from ffd._portable.mistakes import CertainMistake, as_warning
-from ffd._portable.program_files import FILE_BYTES, Read
-from ffd._portable.shell_commands import ShellScript
 from ffd.api.submit.job_id_paths import USE_SBATCH, TaskCode, handled_variables, refuse_unsafe_rm, remedy
 from ffd.compiler.mistakes.distributed import (
     is_rank_unset,
@@ -43,6 +38,11 @@ from ffd.core.spec_rules.command_text import command_of, with_placeholders
 from ffd.core.workflow.inheritance import inheritance_of
 from ffd.errors import Refusal
 from ffd.plugins.support.cut_off_arguments import cut_off_warnings, quote_command
+from ffd.portable.command_words import COMMENT, SHELL_SUFFIXES, join_path, parse_command
+from ffd.portable.cut_off_commands import script_file_warnings
+from ffd.portable.mistakes import CertainMistake, as_warning
+from ffd.portable.program_files import FILE_BYTES, Read
+from ffd.portable.shell_commands import ShellScript
 
 SCRIPTS_COUNT = 32  # Further scripts of a workflow are not read.
 NAMES_COUNT = 8  # A message names no further variables.

@@ -14,7 +14,7 @@ import re
 import shlex
 from typing import NamedTuple
 
-from ffd._portable.shell_commands import SCRIPT_CHARS, ShellScript
+from ffd.portable.shell_commands import SCRIPT_CHARS, ShellScript
 
 _WORD = r"""(?:[\w@%+=:,./-]|'[^']*+'|"'")+"""  # as `shlex.quote` writes one
 _COMMAND = re.compile(

@@ -9,12 +9,12 @@ import posixpath
 import re
 from typing import TYPE_CHECKING
 
-from ffd._portable.program_files import has_name, program_files
 from ffd.api.engine import Engine
 from ffd.api.submit.code_snapshots import SnapshotReader
 from ffd.core.spec import Spec, Task
 from ffd.core.spec_rules.command_text import command_of, literal_text
 from ffd.core.workflow.doubts import Doubts, new_doubt
+from ffd.portable.program_files import has_name, program_files
 
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive

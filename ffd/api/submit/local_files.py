@@ -9,11 +9,11 @@ import re
 import sys
 from typing import NamedTuple
 
-from ffd._portable.command_words import CODE_SUFFIXES, parse_command, without_outputs
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task
 from ffd.core.spec_rules.command_text import command_of
 from ffd.core.text import some
+from ffd.portable.command_words import CODE_SUFFIXES, parse_command, without_outputs
 
 SCANNED_TASKS_COUNT = 200
 SCANNED_CHARS = 4_000  # a longer script is not examined

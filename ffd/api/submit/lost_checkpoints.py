@@ -18,8 +18,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import SHELLS, can_link, is_inside
-from ffd._portable.program_files import Read
 from ffd.api.submit.checkpoint_programs import VARIABLE, CheckpointPrograms
 from ffd.core.packed_env import has_inputs
 from ffd.core.roles import role_tasks
@@ -27,6 +25,8 @@ from ffd.core.spec import SCHEME, Checkpoint, Task, Text
 from ffd.core.spec_rules.task_expressions import has_file_artifacts, mentions
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
+from ffd.portable.checkpoint_dir import SHELLS, can_link, is_inside
+from ffd.portable.program_files import Read
 
 UNKNOWN = "\0"  # stands for the value of an expression
 POD_MOUNTS = "/ffd"  # where a pod has the daemon's own claims

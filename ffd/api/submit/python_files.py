@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from ffd._runner.python_env.requirements_files import RequirementSources
 from ffd.compiler.python_envs import INDEX_VARIABLES, is_known_at_start
 from ffd.core.key_variables import submitter_reference
 from ffd.core.packed_env import declared_variables, python_lock, python_request, with_entries
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec, Task, Template, Text
 from ffd.errors import Refusal
+from ffd.runner.python_env.requirements_files import RequirementSources
 
 if TYPE_CHECKING:
     from ffd.sdk.snapshots.archive import Archive

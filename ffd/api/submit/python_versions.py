@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
 
-from ffd._portable.program_files import read_file
+from ffd.portable.program_files import read_file
 
 _IN_NAME = re.compile(r"python3\.(\d{1,2})")
 _IN_VENV = re.compile(rb"^version(?:_info)? *= *3\.(\d{1,2})\b", re.MULTILINE)

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from ffd._portable.word_diff import changed_arguments
 from ffd.api.submit.pinned_locks import resolvers
 from ffd.api.submit.repeats import Repeat, changes_job
 from ffd.compiler.source.used_documents import Files, used_documents
@@ -19,6 +18,7 @@ from ffd.core.repeats.stored_run import own_params, pinned_lock
 from ffd.core.spec import WHOLE_SNAPSHOT
 from ffd.core.text import some
 from ffd.core.workflow.one_line import is_one_line
+from ffd.portable.word_diff import changed_arguments
 from ffd.protocol.shapes import PENDING_CODE, RepeatSummary
 
 VALUE_CHARS = 60  # A longer value is cut.

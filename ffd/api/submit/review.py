@@ -21,9 +21,6 @@ from typing import TYPE_CHECKING, Any
 import anyio.to_thread
 import msgspec
 
-from ffd._portable.mistakes import CertainMistake
-from ffd._portable.program_files import Read, read_file
-from ffd._portable.program_problems import NeededFile
 from ffd.api.access import Access
 from ffd.api.auth import inherited_env
 from ffd.api.auth.roles import subject_warnings
@@ -57,6 +54,9 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Auth, Capabilities
 from ffd.plugins.secrets.values import MissingSecretWarning
 from ffd.plugins.support import tenant_policy
+from ffd.portable.mistakes import CertainMistake
+from ffd.portable.program_files import Read, read_file
+from ffd.portable.program_problems import NeededFile
 from ffd.protocol.notice_shapes import label_warnings
 from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import PENDING_CODE, SHELL_LABEL, Submission

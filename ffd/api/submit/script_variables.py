@@ -8,8 +8,6 @@ elsewhere, such as an image or a sourced file.
 import re
 from collections.abc import Mapping
 
-from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, Word, parse_command, without_outputs
-from ffd._portable.program_files import Read, program_files
 from ffd.core.packed_env import program_variables, sets_inherit_env
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Spec
@@ -18,6 +16,8 @@ from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.core.workflow.inheritance import inheritance_of
 from ffd.host.variables import BASIC_VARIABLES, LISTED_VARIABLES, SESSION_VARIABLE, WITHHELD
+from ffd.portable.command_words import COMMENT, SHELL_SUFFIXES, Word, parse_command, without_outputs
+from ffd.portable.program_files import Read, program_files
 
 NAMES_SHOWN = 12
 SCANNED_TASKS_COUNT = 200

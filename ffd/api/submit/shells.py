@@ -1,4 +1,4 @@
-"""Submit the workflow of `ffd shell`, whose one task runs the programs of `ffd._runner.shell`.
+"""Submit the workflow of `ffd shell`, whose one task runs the programs of `ffd.runner.shell`.
 
 The client sends a workflow file without tasks, whose `defaults` describe the shell. To reproduce a task, that task's
 image, resources, volumes, template and secrets are added to the file, so they pass the checks of any submission. Its
@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd._runner.shell import COMMAND, FILES
 from ffd.api.access import Access
 from ffd.api.auth import inherited_env
 from ffd.api.auth.permissions import owner_of
@@ -32,6 +31,7 @@ from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.protocol.shapes import SHELL_LABEL, Submission, SubmitResult
 from ffd.protocol.trial import WATCH_LEASE, SharedPlaces
+from ffd.runner.shell import COMMAND, FILES
 from ffd.views.shell_source import ShellSource
 
 if TYPE_CHECKING:

@@ -20,9 +20,15 @@ import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from ffd._portable.command_words import join_path
-from ffd._portable.mistakes import prefixed
-from ffd._portable.program_problems import (
+from ffd.api.submit.python_versions import minor_version
+from ffd.api.submit.task_programs import FirstProgram
+from ffd.core.packed_env import declared_variables, python_lock, shell_settings
+from ffd.core.roles import all_role_tasks
+from ffd.core.spec import Spec, Task
+from ffd.plugins.ports import Capabilities
+from ffd.portable.command_words import join_path
+from ffd.portable.mistakes import prefixed
+from ffd.portable.program_problems import (
     NOT_IN_SNAPSHOT,
     PARSED_BYTES,
     WARNINGS_COUNT,
@@ -31,12 +37,6 @@ from ffd._portable.program_problems import (
     ProgramCheck,
     printable,
 )
-from ffd.api.submit.python_versions import minor_version
-from ffd.api.submit.task_programs import FirstProgram
-from ffd.core.packed_env import declared_variables, python_lock, shell_settings
-from ffd.core.roles import all_role_tasks
-from ffd.core.spec import Spec, Task
-from ffd.plugins.ports import Capabilities
 from ffd.protocol.shapes import SHELL_LABEL
 
 if TYPE_CHECKING:

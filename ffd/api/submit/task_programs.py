@@ -14,12 +14,12 @@ import shlex
 from collections.abc import Sequence
 from itertools import pairwise
 
-from ffd._portable.command_words import WRITTEN, join_path, parse_command
-from ffd._portable.program_problems import NeededFile
-from ffd._portable.shell_commands import ShellCommand, ShellScript, ShellWord, is_script_option, is_shell
 from ffd.api.submit.job_setup import split_job_setup
 from ffd.core.packed_env import artifact_locations, input_uris
 from ffd.core.spec import Task
+from ffd.portable.command_words import WRITTEN, join_path, parse_command
+from ffd.portable.program_problems import NeededFile
+from ffd.portable.shell_commands import ShellCommand, ShellScript, ShellWord, is_script_option, is_shell
 
 COMMANDS_COUNT = 100  # before the program
 ARGUMENTS_COUNT = 40  # of one task

@@ -16,12 +16,12 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import Word, is_source, parse_command, without_outputs
-from ffd._portable.program_files import Read, used_files
 from ffd.compiler.cache import cache_file_paths, is_covered
 from ffd.core.spec import Spec, Task
 from ffd.core.spec_rules.command_text import command_of, written_paths
 from ffd.core.text import some
+from ffd.portable.command_words import Word, is_source, parse_command, without_outputs
+from ffd.portable.program_files import Read, used_files
 
 # These limits bound the work of a submission. What exceeds them is not examined.
 TASKS_COUNT = 200

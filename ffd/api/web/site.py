@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from ffd._portable import oauth
 from ffd.errors import FfdError
+from ffd.portable import oauth
 
 STATIC_DIR = Path(__file__).with_name("static")
 CONTENT_TYPES = {

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd._portable import contexts
 from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
+from ffd.portable import contexts
 
 if TYPE_CHECKING:
     from ffd.proto.ffd.v1.login_pb2 import Provider
@@ -36,8 +36,8 @@ def login(session: Session, daemon: str, device: bool | None, issuer: str, port:
 
     ADDR defaults to the configured daemon. The login is saved for this address only, and is refreshed automatically.
     """
-    from ffd._portable.credentials import LoginFile, token_file
     from ffd.client.login_flows import LoginFlow, list_providers
+    from ffd.portable.credentials import LoginFile, token_file
     from ffd.protocol.address import parse_address
 
     address = parse_address(daemon or session.config.address.text)
@@ -137,7 +137,7 @@ def logout(session: Session, daemon: str) -> None:
 
     ADDR defaults to the configured daemon.
     """
-    from ffd._portable.credentials import LoginFile
+    from ffd.portable.credentials import LoginFile
 
     file = LoginFile(daemon or session.config.address.text)
     if not file.path.exists():

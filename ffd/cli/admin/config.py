@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd._portable import contexts
-from ffd._portable.addresses import canonical_address
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.display import terminal
 from ffd.errors import Refusal, WrongSettings
+from ffd.portable import contexts
+from ffd.portable.addresses import canonical_address
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import Settings
@@ -42,7 +42,7 @@ def view(session: Session, origin: bool, form: str) -> None:
     Settings come from flags, FFD_* environment variables, ./.ffd/config.toml, the current context and built-in
     defaults. Tokens are never printed.
     """
-    from ffd._portable.credentials import LoginFile, token_file
+    from ffd.portable.credentials import LoginFile, token_file
 
     resolved = session.config
     if token_file():

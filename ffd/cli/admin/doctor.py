@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import click
 
-from ffd._portable.contexts import Config, Value
 from ffd.cli import exit_codes, output
 from ffd.cli.admin.doctor_blobs import check_blobs, check_references
 from ffd.cli.admin.doctor_nodes import check_nodes
@@ -35,6 +34,7 @@ from ffd.display import terminal
 from ffd.errors import FfdError
 from ffd.host import installation
 from ffd.plugins.ports import Finding
+from ffd.portable.contexts import Config, Value
 from ffd.protocol.address import SOCKET_PATH_BYTES
 
 if TYPE_CHECKING:
@@ -285,7 +285,7 @@ def _check_core(config: Config) -> Finding:
 
 def _check_pidfd(config: Config) -> Finding:
     """Report how the daemon signals the processes that are not its children."""
-    from ffd.plugins._runtime.local.processes import pidfd_open
+    from ffd.plugins.runtime.local.processes import pidfd_open
 
     if sys.platform != "linux":
         hint = "local tasks run, but `ffd exec`, `ffd port-forward` and `ffd stack` cannot reach them"
@@ -343,7 +343,7 @@ def _check_filesystem(config: Config) -> Finding:
 
 def _check_punch_hole(config: Config) -> Finding:
     """Check that the file system supports hole punching, which ffd uses to remove the middle of oversized logs."""
-    from ffd.plugins._runtime.sparse_files import punch_hole
+    from ffd.plugins.runtime.sparse_files import punch_hole
 
     try:
         with _temporary_file(Path(config.state.text)) as path, path.open("wb") as stream:
@@ -439,13 +439,13 @@ def _check_addresses(settings: Settings) -> Finding:
 
 def _check_gpus(config: Config) -> Finding:
     """Report the GPUs that a daemon would use if it started here now."""
-    from ffd.plugins._runtime.local.host.machine import find_nvidia_smi, this_machine
+    from ffd.plugins.runtime.local.host.machine import find_nvidia_smi, this_machine
 
     if find_nvidia_smi() is None:
         return Finding("gpus", OK, "none (nvidia-smi not found)")
-    from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
-    from ffd.plugins._runtime.local.gpus.driver import Driver
-    from ffd.plugins._runtime.local.gpus.health import GpuHealth
+    from ffd.plugins.runtime.local.gpus.cuda_health import CudaHealth
+    from ffd.plugins.runtime.local.gpus.driver import Driver
+    from ffd.plugins.runtime.local.gpus.health import GpuHealth
 
     driver = Driver(NVIDIA_SECONDS)
     _, devices = this_machine(Path("/"), driver=driver)

@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING
 
-from ffd._portable.contexts import Config
 from ffd.cli.capacity.pending_gpus import read_overview
 from ffd.cli.lifecycle import embedded
 from ffd.cli.session import Session, run_async
 from ffd.core.text import counted
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
+from ffd.portable.contexts import Config
 
 if TYPE_CHECKING:
     from ffd.core.overview_pages import OverviewPage

@@ -1,10 +1,10 @@
 """The check of `ffd doctor` for schedules whose stored file an upgrade of ffd has affected."""
 
-from ffd._portable.contexts import Config
 from ffd.cli.lifecycle import embedded
 from ffd.cli.session import Session, run_async
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
+from ffd.portable.contexts import Config
 
 
 def check_schedules(session: Session, config: Config) -> list[Finding]:

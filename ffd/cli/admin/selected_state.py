@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 
 import anyio
 
-from ffd._portable import contexts
 from ffd.cli.session import Session, run_async
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
 from ffd.host.config.settings import Settings
+from ffd.portable import contexts
 
 STATUS_S = 10.0
 HINT = (

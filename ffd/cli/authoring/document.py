@@ -72,10 +72,10 @@ def _with_syntax_errors(compiled: Compiled) -> Compiled:
     """Add the syntax errors of the `run` scripts, as a submission does. The compiler itself starts no process."""
     from msgspec.structs import replace
 
-    from ffd._portable.mistakes import CertainMistake
-    from ffd._portable.program_problems import DiskFiles, ProgramCheck
     from ffd.compiler.diagnostics import task_mistake
     from ffd.core.roles import all_role_tasks
+    from ffd.portable.mistakes import CertainMistake
+    from ffd.portable.program_problems import DiskFiles, ProgramCheck
 
     if compiled.spec is None:
         return compiled

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd._portable.user_files import has_content, read_limited, read_stream
 from ffd.cli import exit_codes, output
 from ffd.cli.capacity.quota_checks import fetch_quota_warnings
 from ffd.cli.session import ClientCommand, Session, pass_session
@@ -21,6 +20,7 @@ from ffd.cli.source import STDIN
 from ffd.core.text import counted
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal
+from ffd.portable.user_files import has_content, read_limited, read_stream
 from ffd.views.quota_warnings import quota_warnings, unused_quota_warnings
 
 if TYPE_CHECKING:

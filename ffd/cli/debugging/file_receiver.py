@@ -1,6 +1,6 @@
 """Copy a file or directory from a task, for `ffd cp`.
 
-`ffd.plugins._runtime.file_sender` describes the stream. It comes from the task's own container, so nothing in it is
+`ffd.plugins.runtime.file_sender` describes the stream. It comes from the task's own container, so nothing in it is
 trusted. The copy is collected in a hidden directory, and appears at its destination only after the record `end`.
 
 The stream has one JSON *record* on each line. A record creates a file, directory or link, announces the size of the
@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 import anyio.to_thread
 
-from ffd._portable.checkpoint_dir import is_inside
 from ffd.errors import Refusal, Unavailable
+from ffd.portable.checkpoint_dir import is_inside
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.sdk.blob_store.manifest import (
     DIRECTORY,

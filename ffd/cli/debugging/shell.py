@@ -2,7 +2,7 @@
 
 For a new shell, `_prepare` builds the submission, from the current project or from the task to reproduce (`origin`).
 `shell_session` then connects the terminal. With `-- COMMAND`, `shell_trial` runs that command instead.
-`ffd._runner.shell` is the side that runs in the task.
+`ffd.runner.shell` is the side that runs in the task.
 """
 
 import json

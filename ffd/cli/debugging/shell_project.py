@@ -10,12 +10,12 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from ffd._portable.task_fields import merge_fields
 from ffd.cli.authoring.init import python_field
 from ffd.cli.running.code import code_field
 from ffd.cli.source import Source, read_source
 from ffd.compiler.source import parse_source
 from ffd.errors import Refusal
+from ffd.portable.task_fields import merge_fields
 from ffd.sdk.snapshots.tree import Tree, home_directory
 from ffd.sdk.snapshots.upload import select_tree
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from ffd._runner.shell import COMMAND, DETACHED, DISCONNECTED, ENDED, TAKEN_OVER
 from ffd.cli import exit_codes, hints
 from ffd.cli.debugging.exec import READ_BYTES, STOP_SIGNALS, in_thread, raw_terminal, terminal_size, write_all
 from ffd.core.model import TERMINAL
@@ -22,6 +21,7 @@ from ffd.display import explanation, terminal
 from ffd.display.log_excerpt import excerpt_lines
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
 from ffd.proto.ffd.v1 import exec_pb2 as pb
+from ffd.runner.shell import COMMAND, DETACHED, DISCONNECTED, ENDED, TAKEN_OVER
 
 if TYPE_CHECKING:
     from ffd.client.client import Client

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 import anyio
 import click
 
-from ffd._runner.shell import COMMAND
 from ffd.cli import exit_codes, hints
 from ffd.cli.debugging.exec import STOP_SIGNALS, may_read_input, run_command
 from ffd.cli.debugging.shell_session import POLL_S, TASK, ShellSession
@@ -25,6 +24,7 @@ from ffd.display import formatting, terminal
 from ffd.errors import FfdError, Refusal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.protocol.trial import SharedPlaces, trial_argv
+from ffd.runner.shell import COMMAND
 
 if TYPE_CHECKING:
     from ffd.cli.session import Session

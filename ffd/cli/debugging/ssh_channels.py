@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import asyncssh
 
-from ffd._runner.shell import USED
 from ffd.cli import exit_codes
 from ffd.cli.debugging.exec import READ_BYTES
 from ffd.display import terminal
 from ffd.errors import FfdError
 from ffd.proto.ffd.v1 import exec_pb2 as pb
+from ffd.runner.shell import USED
 
 if TYPE_CHECKING:
     from asyncssh.channel import SSHChannel

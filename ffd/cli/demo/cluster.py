@@ -10,8 +10,8 @@ from heapq import heappop, heappush
 
 from ffd.core.effects import Launch
 from ffd.daemon.clock import Clock
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.ports import Credentials
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 
 TICK_MS = 200
 

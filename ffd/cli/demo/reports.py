@@ -12,8 +12,8 @@ from ffd.cli.demo.curves import DemoSeries
 from ffd.cli.demo.logs import AttemptLog, Logs
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.interfaces.use_samples import GpuUse, ReplicaSample, UseSample
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 
 PROGRESS_INTERVAL_S = 2
 SAMPLE_INTERVAL_S = 10

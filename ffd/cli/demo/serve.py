@@ -31,7 +31,7 @@ from ffd.daemon.clock import Clock, SystemClock
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import FfdError
 from ffd.host.config.settings import DaemonSettings, Retention, Scheduling, Settings, Telemetry
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.support.pretend import parse_pretend
 from ffd.plugins.support.simulated_task import Behaviour
 from ffd.protocol.address import state_address

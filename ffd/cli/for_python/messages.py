@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from ffd._portable.contexts import Config, Value
 from ffd.errors import FfdError
+from ffd.portable.contexts import Config, Value
 from ffd.sdk.calls import format_validation_error
 
 

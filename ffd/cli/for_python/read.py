@@ -12,13 +12,13 @@ from contextlib import AsyncExitStack
 
 import anyio
 
-from ffd._portable.contexts import Config
 from ffd.cli.for_python.messages import decode_config, encode_error, encode_reply
 from ffd.cli.lifecycle import embedded, routing
 from ffd.cli.lifecycle.saved_state import saved_version
 from ffd.daemon.bootstrap import cancel_on_signals
 from ffd.errors import FfdError
 from ffd.host import blas_threads
+from ffd.portable.contexts import Config
 
 
 async def serve(config: Config) -> None:

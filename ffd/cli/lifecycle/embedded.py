@@ -12,14 +12,14 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from ffd._portable.contexts import BUILT_IN, Config, Value, state_address
-from ffd._portable.local_daemon import SOCKET_PATH_BYTES
-from ffd._portable.local_daemon import has_state as has_state
-from ffd._portable.local_daemon import is_listening as is_listening
 from ffd.cli import hints
 from ffd.cli.lifecycle import runtime_choice
 from ffd.cli.settings_file import with_personal_defaults
 from ffd.display import formatting, terminal
+from ffd.portable.contexts import BUILT_IN, Config, Value, state_address
+from ffd.portable.local_daemon import SOCKET_PATH_BYTES
+from ffd.portable.local_daemon import has_state as has_state
+from ffd.portable.local_daemon import is_listening as is_listening
 
 if TYPE_CHECKING:
     from ffd.client.client import Client

@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import asdict, replace
 
-from ffd._portable.buckets import BUCKET_SCHEMES
 from ffd.core.commands import AnyCommand, Resume, Suspend
 from ffd.core.model import TERMINAL
 from ffd.core.packed_env import program_variables
@@ -37,6 +36,7 @@ from ffd.errors import Refusal
 from ffd.host.atomic_file import replace_file
 from ffd.host.config.settings import Settings, build
 from ffd.host.variables import BASIC_VARIABLES, GPU_LIST, inheritable
+from ffd.portable.buckets import BUCKET_SCHEMES
 
 if TYPE_CHECKING:
     from ffd.core.spec import Task

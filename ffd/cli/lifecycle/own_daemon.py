@@ -10,7 +10,7 @@ from ffd.cli.lifecycle import embedded, runtime_choice, spawn
 from ffd.display import formatting, terminal
 
 if TYPE_CHECKING:
-    from ffd._portable.contexts import Config
+    from ffd.portable.contexts import Config
 
 # The client's imports, which are also most of the daemon's. Loading them before a fork saves one process the work.
 CLIENT_MODULES = ("ffd.client.client", "ffd.host.variables", "google.protobuf.descriptor_pb2")

@@ -16,9 +16,9 @@ from ffd.display import terminal
 from ffd.errors import PluginError, Unavailable
 
 if TYPE_CHECKING:
-    from ffd._portable.contexts import Config
     from ffd.cli.session import Session
     from ffd.client.client import Client
+    from ffd.portable.contexts import Config
 
 type Work[T] = Callable[[Client], Awaitable[T]]
 

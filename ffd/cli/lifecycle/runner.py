@@ -27,9 +27,9 @@ from ffd.display import terminal
 from ffd.errors import FfdError, PluginError, Unavailable
 
 if TYPE_CHECKING:
-    from ffd._portable.contexts import Config
     from ffd.client.client import Client
     from ffd.core.pages import WorkflowPage
+    from ffd.portable.contexts import Config
 
 OUTAGE_S = 30.0  # minimum interval between messages about a daemon outage
 TAKE_OVER_MS = 3_000  # how long to wait for a lost daemon before replacing it; long enough for a restart

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd._portable import contexts
 from ffd.cli.settings_file import read_settings
 from ffd.display import terminal
 from ffd.errors import Refusal
+from ffd.portable import contexts
 
 if TYPE_CHECKING:
     from ffd.cli.session import Session

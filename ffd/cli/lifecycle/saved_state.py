@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from ffd._portable.contexts import Config, Value
 from ffd.cli.lifecycle import embedded
 from ffd.errors import only_error
+from ffd.portable.contexts import Config, Value
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus

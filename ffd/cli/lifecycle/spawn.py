@@ -20,9 +20,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, NamedTuple, NoReturn
 
-from ffd._portable.local_daemon import TEMPORARY_FILE as TEMPORARY_FILE
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.host.installation import module_command
+from ffd.portable.local_daemon import TEMPORARY_FILE as TEMPORARY_FILE
 
 LOG_FILE = "daemon.log"
 LOG_BYTES = 10 << 20  # a larger log is renamed when the next daemon starts

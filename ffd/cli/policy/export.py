@@ -10,7 +10,6 @@ from typing import Any
 
 import yaml
 
-from ffd._portable.subworkflow_files import used_names
 from ffd.cli.policy.limits import SETTINGS, allows_undeclared, changed_fields, default_row
 from ffd.cli.policy.live import Live, read_live
 from ffd.cli.policy.order import GATE
@@ -21,6 +20,7 @@ from ffd.compiler.source import chosen_format, name_of
 from ffd.compiler.source.yaml_text import core_scalar
 from ffd.core.model import TenantRow
 from ffd.core.text import duration_text
+from ffd.portable.subworkflow_files import used_names
 from ffd.protocol.schedule_shapes import SchedulePage, ScheduleSource, Timetable
 
 SCHEDULES_DIRECTORY = "schedules"

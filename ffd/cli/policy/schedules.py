@@ -16,8 +16,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ffd._portable.subworkflow_files import used_files
-from ffd._portable.user_files import read_limited
 from ffd.api.operations import timetables
 from ffd.api.operations.schedules import NAME
 from ffd.cli.policy.syntax import KEEP, RawSchedule
@@ -28,6 +26,8 @@ from ffd.core.spec import Spec
 from ffd.core.spec_rules.scalars import InvalidScalar, check_json, duration_ms
 from ffd.core.text import counted, duration_text
 from ffd.errors import Refusal
+from ffd.portable.subworkflow_files import used_files
+from ffd.portable.user_files import read_limited
 from ffd.protocol.schedule_shapes import SchedulePage, Timetable
 from ffd.protocol.shapes import Submission
 

@@ -49,8 +49,8 @@ async def _may_find_gpus() -> bool:
     """
     import anyio.to_thread
 
-    from ffd.plugins._runtime.local.gpus.driver import Driver
-    from ffd.plugins._runtime.local.host.machine import this_machine
+    from ffd.plugins.runtime.local.gpus.driver import Driver
+    from ffd.plugins.runtime.local.host.machine import this_machine
 
     node, devices = await anyio.to_thread.run_sync(this_machine, Path("/"), 0, Driver(SMI_WAIT_S))
     return bool(devices.fault or node.gpu_count)

@@ -5,8 +5,6 @@ import os
 
 import msgspec
 
-from ffd._portable.subworkflow_files import used_files
-from ffd._portable.user_files import has_content
 from ffd.cli.running.stored_graph import check_graph, is_built_from_python
 from ffd.cli.running.submit import report_snapshot
 from ffd.client.client import Client
@@ -15,6 +13,8 @@ from ffd.core.spec import Code, Spec
 from ffd.core.workflow.files.written_paths import snapshot_checkpoints
 from ffd.display import terminal
 from ffd.errors import Refusal
+from ffd.portable.subworkflow_files import used_files
+from ffd.portable.user_files import has_content
 from ffd.protocol.shapes import CodeRequest, Submission
 from ffd.sdk.snapshots.archive import EXPANDED_BYTES, Archive
 

@@ -42,8 +42,8 @@ async def python_warnings(client: Client, source: Source, ref: str) -> tuple[str
 
 def _uses_default_python(task: dict[str, Any], programs: set[str]) -> bool:
     """Return whether a compiled task runs Python, or one of the environment's `programs`, from the daemon's PATH."""
-    from ffd._portable.command_words import WORD
     from ffd.core.packed_env import python_lock, python_request
+    from ffd.portable.command_words import WORD
 
     if task["kind"] == "sbatch":  # It gets its submitter's variables under every daemon.
         return False

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd._portable.job_quoting import command_line
 from ffd.cli import output, refs
 from ffd.cli.running.keys import take_keys
 from ffd.cli.running.one_line.options import AFTER_DASHES, parse_job
@@ -20,6 +19,7 @@ from ffd.cli.source import Source
 from ffd.cli.task_options import given_options
 from ffd.display import terminal
 from ffd.errors import Refusal
+from ffd.portable.job_quoting import command_line
 
 if TYPE_CHECKING:
     from ffd.cli.running.one_line.options import Job

@@ -8,9 +8,9 @@ import posixpath
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ffd._portable.subworkflow_files import ENDINGS
-from ffd._portable.user_files import has_content
 from ffd.cli.source import COMMAND_SOURCE
+from ffd.portable.subworkflow_files import ENDINGS
+from ffd.portable.user_files import has_content
 
 if TYPE_CHECKING:
     from ffd.protocol.shapes import RunSource

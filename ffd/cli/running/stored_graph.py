@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ffd._portable.task_fields import PYTHON_LABEL
 from ffd.cli.python_source import build_document
 from ffd.errors import Refusal
+from ffd.portable.task_fields import PYTHON_LABEL
 from ffd.sdk._authoring.graph_source import graph_edits, imported_statements
 from ffd.sdk.snapshots.archive import Archive
 from ffd.sdk.snapshots.upload import UNNAMED_DOCUMENT

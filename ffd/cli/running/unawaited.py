@@ -17,8 +17,8 @@ import zlib
 from contextlib import suppress
 from pathlib import Path
 
-from ffd._portable.contexts import Config
-from ffd._portable.process_tree import ProcessStat
+from ffd.portable.contexts import Config
+from ffd.portable.process_tree import ProcessStat
 
 
 class UnawaitedRuns:

@@ -4,10 +4,10 @@ import json
 import sys
 from typing import Any
 
-from ffd._portable.subworkflow_files import as_text
 from ffd.cli import output
 from ffd.cli.source import PYTHON_SOURCE
 from ffd.display import terminal
+from ffd.portable.subworkflow_files import as_text
 
 
 def print_source(files: Any, form: str, name: str) -> None:

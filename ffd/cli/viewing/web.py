@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 import anyio
 import click
 
-from ffd._portable.addresses import split_address
 from ffd.cli import output
 from ffd.cli.access.login import has_browser
 from ffd.cli.refs import TARGET, Target, find_task
@@ -19,10 +18,11 @@ from ffd.cli.session import ClientCommand, Session, pass_session, variables_for
 from ffd.display import terminal
 from ffd.errors import Refusal
 from ffd.host.web_links import page_url
+from ffd.portable.addresses import split_address
 
 if TYPE_CHECKING:
-    from ffd._portable.contexts import Config
     from ffd.client.client import Client
+    from ffd.portable.contexts import Config
 
 HOST = "127.0.0.1"
 

@@ -21,11 +21,11 @@ import msgspec
 from aiohttp import web
 from yarl import URL
 
-from ffd._portable import tcp
-from ffd._portable.addresses import endpoint_of, forward_proxy
-from ffd._portable.credentials import TokenSource
 from ffd.api.auth.peers import identify
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.portable import tcp
+from ffd.portable.addresses import endpoint_of, forward_proxy
+from ffd.portable.credentials import TokenSource
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import problem
 from ffd.sdk.http.tls import client_context

@@ -8,11 +8,11 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ffd._portable.script_endings import reached_commands
-from ffd._portable.shell_commands import ShellScript
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.core.packed_env import declared_variables
 from ffd.core.spec import Task
+from ffd.portable.script_endings import reached_commands
+from ffd.portable.shell_commands import ShellScript
 
 _RAY_JOB: Final = re.compile(r"(?<![\w.-])ray[ \t\n\\]+job[ \t\n\\]+submit\b")
 _OTHER_RAY_CLUSTER: Final = re.compile(

@@ -13,10 +13,6 @@ from typing import Final
 
 from msgspec import UNSET
 
-from ffd._portable.command_words import COMMENT
-from ffd._portable.cut_off_commands import find_cut_offs
-from ffd._portable.script_endings import find_abandoned_job, find_unended_heredoc
-from ffd._portable.shell_commands import ShellScript, is_script_option, is_shell
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.mistakes.distributed import is_rank_unset, may_have_several_gpus, script_mistakes
 from ffd.compiler.mistakes.foreign_variables import NAME, foreign_variable_mistakes, provided_variables
@@ -25,6 +21,10 @@ from ffd.compiler.mistakes.variables import variable_names, warn_of_overridden_e
 from ffd.compiler.raw import RawTask
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
+from ffd.portable.command_words import COMMENT
+from ffd.portable.cut_off_commands import find_cut_offs
+from ffd.portable.script_endings import find_abandoned_job, find_unended_heredoc
+from ffd.portable.shell_commands import ShellScript, is_script_option, is_shell
 
 # Each check of a program needs one of these in its text.
 _CLUES: Final = re.compile(r"\$\(|\.state|WORLD_SIZE|RANK|_INDEX|VC_|SKYPILOT_|submit|mpirun|mpiexec|horovodrun")

@@ -14,13 +14,13 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from ffd._portable.command_words import COMMENT
 from ffd.compiler.diagnostics import MISTAKE, Diagnostics, Path
 from ffd.compiler.interpolation import Site
 from ffd.core.expr import read
 from ffd.core.expr.lexer import tokenize
 from ffd.core.spec_rules.limits import DocumentLimits
 from ffd.core.text import quote
+from ffd.portable.command_words import COMMENT
 
 RUN_STATES: Final = ("succeeded", "failed", "cancelled")
 TASK_STATES: Final = ("succeeded", "failed", "skipped", "cancelled")

@@ -13,13 +13,13 @@ from typing import Final
 
 from msgspec import UNSET
 
-from ffd._portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES, rendezvous_env
-from ffd._portable.task_fields import ONE_LINE_TASK
 from ffd.compiler.diagnostics import Diagnostics, Path
 from ffd.compiler.raw import RawTask
 from ffd.compiler.script import blank_expressions
 from ffd.core.spec import Task
 from ffd.core.spec_rules.shell import ShellReader
+from ffd.portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES, rendezvous_env
+from ffd.portable.task_fields import ONE_LINE_TASK
 
 # Kubernetes' reference to a variable. It escapes one as `$$(NAME)`, and a shell as `\$(NAME)`.
 _REFERENCE: Final = re.compile(r"(?<![$\\])\$\(([A-Za-z_]\w*)\)")

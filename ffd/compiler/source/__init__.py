@@ -15,7 +15,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd._portable.subworkflow_files import resolve_path
 from ffd.compiler import (
     Compiled,
     DocumentLimits,
@@ -36,6 +35,7 @@ from ffd.compiler.source.json_text import RootKeys, has_duplicate_keys, read_jso
 from ffd.compiler.source.python_faults import for_python
 from ffd.compiler.source.tree import Builder, ParseAborted, Positions
 from ffd.compiler.source.yaml_text import read_documents, read_yaml
+from ffd.portable.subworkflow_files import resolve_path
 
 # Matches numbers whose formatting is lost in parsing, such as 1.10, 1e-05 and 0.00001.
 _NONCANONICAL_NUMBER = re.compile(rb"[0-9]\.[0-9]+0[\s,}\]]|[0-9][eE][-+]?[0-9]+[\s,}\]]|[^0-9]0\.0000")

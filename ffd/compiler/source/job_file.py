@@ -21,12 +21,12 @@ from typing import Any
 
 import yaml
 
-from ffd._portable import job_quoting
 from ffd.compiler.source import parse_source
 from ffd.core.repetitions import MEAN_OVER_LABEL
 from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 from ffd.core.workflow.one_line import COMMAND_FILENAME, ONE_LINE_TASK, SPLIT_DATA_VARIABLE
 from ffd.errors import Refusal
+from ffd.portable import job_quoting
 
 DESCRIPTION_CHARS = 800
 _QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\\r\n|\\.""", re.DOTALL)

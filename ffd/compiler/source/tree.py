@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ffd._portable.cut_off_commands import find_folding_mistakes
 from ffd.compiler import DocumentLimits, Fault, Path, show_path
 from ffd.compiler.diagnostics import MISTAKE
+from ffd.portable.cut_off_commands import find_folding_mistakes
 
 FENCE_HINT = "remove the ``` lines, which mark a code block in Markdown"
 WRAP_COLUMN = 80  # YAML libraries wrap a long string at the first space after this column.

@@ -16,11 +16,11 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from ffd._portable.subworkflow_files import resolve_path
 from ffd.compiler.expansion import task_maps
 from ffd.compiler.source import parse_source
 from ffd.core.repeats.source_files import SourceFiles, source_of, with_source
 from ffd.core.spec import Spec
+from ffd.portable.subworkflow_files import resolve_path
 
 
 class Files(Protocol):

@@ -21,7 +21,6 @@ The core reads no files. `ChangedReads` is the daemon's report on a result's fil
 from hashlib import blake2b
 from typing import Any, Final
 
-from ffd._portable.command_words import is_source, parse_command
 from ffd.core.cache.reads import WRITES_NOTE
 from ffd.core.cache.result_cache import ResultCache
 from ffd.core.events import Unkeyed
@@ -38,6 +37,7 @@ from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import encode, has_path
+from ffd.portable.command_words import is_source, parse_command
 
 NOTED_ARGUMENTS_COUNT: Final = 50
 DIGEST_BYTES: Final = 8

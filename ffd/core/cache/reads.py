@@ -11,13 +11,13 @@ The runtime records them (`ffd.host.read_recorder`). The daemon adds the paths t
 
 from typing import Final
 
-from ffd._portable.command_words import join_path, parse_command
 from ffd.core.effects import Launch, Recording
 from ffd.core.model import Reads
 from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
 from ffd.core.spec_rules.command_text import written_paths
 from ffd.core.workflow.dag import Dag
+from ffd.portable.command_words import join_path, parse_command
 
 WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
 PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported

@@ -1,4 +1,4 @@
-"""Record the artifacts with `store_on_failure` of unsuccessful attempts (see `ffd._runner.artifacts.failure_store`).
+"""Record the artifacts with `store_on_failure` of unsuccessful attempts (see `ffd.runner.artifacts.failure_store`).
 
 An upload can take minutes, so the task wrapper reports the program's failure first:
 
@@ -26,7 +26,7 @@ from ffd.core.text import exit_status_text
 from ffd.core.workflow.progress import progress_after
 from ffd.core.workflow.retries.retry_rules import will_retry, window_left_ms
 
-# The number of ranks whose copies are recorded. `ffd._runner.artifacts.failure_store` has the same limit.
+# The number of ranks whose copies are recorded. `ffd.runner.artifacts.failure_store` has the same limit.
 MAX_RANKS_COUNT: Final = 64
 _MAX_SIZE_BYTES: Final = (1 << 63) - 1
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")

@@ -2,7 +2,7 @@
 
     What ends the hang     Evidence                   Collected by                     Rule
     ffd's timeout          the Python stacks          `daemon.execution.idle_stacks`  `stack_rule`
-    PyTorch's watchdog     the flight recorder dumps  `_runner.flight_recorder`        `dump_rule`
+    PyTorch's watchdog     the flight recorder dumps  `runner.flight_recorder`        `dump_rule`
 
 `handlers.faults.hangs` adds the verdict to the cause, and `scheduler.retry_placement` moves the retry. The rules
 would also name a healthy rank that is merely busy, so they judge only an attempt that is already ending.

@@ -19,7 +19,7 @@ from ffd.core.workflow.expr_context import output_values
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.retries.spec_diff import diff_spec, given_params
 
-PINNED: Final = "pinned"  # the key of the lock's URI in a resolver's request; see `_runner.python_env.setup`
+PINNED: Final = "pinned"  # the key of the lock's URI in a resolver's request; see `runner.python_env.setup`
 
 
 class StoredRun(msgspec.Struct, frozen=True):

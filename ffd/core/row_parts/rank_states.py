@@ -9,7 +9,7 @@ Rank = Annotated[int, msgspec.Meta(ge=0, le=MAX_RANKS_COUNT)]
 
 
 class RankState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one rank's dump says. `ffd._runner.flight_recorder.dumps.RankState` describes the fields."""
+    """What one rank's dump says. `ffd.runner.flight_recorder.dumps.RankState` describes the fields."""
 
     status: Literal["waiting", "idle", "missing", "unknown"]
     group: str = ""

@@ -7,10 +7,10 @@ fields, the functions here show an expression as `$`.
 import re
 import shlex
 
-from ffd._portable.command_words import WRITTEN, join_path, parse_command
 from ffd.core.packed_env import artifact_locations, entry_values
 from ffd.core.roles import role_tasks
 from ffd.core.spec import Task, Text
+from ffd.portable.command_words import WRITTEN, join_path, parse_command
 
 VARIABLE = "FFD_EXPR_"
 # Matches a plain reference, or the quoted form `${FFD_EXPR_0+"$FFD_EXPR_0"}`.

@@ -10,7 +10,7 @@ To raise one, add its kind to `DoubtKind` and to the table in docs/how-to/attent
     From                      Use
     a handler in the core     `handlers.doubts.raise_doubt`
     the daemon or a runtime   the report `DoubtFound`, or `ReplicaExited.doubts` for a successful replica
-    a wrapper in the task     the record `_portable.report_lines.Doubt` in $FFD_OUTPUT
+    a wrapper in the task     the record `portable.report_lines.Doubt` in $FFD_OUTPUT
     a submission's checks     `Submit.doubts`, or `Change.doubts` for a retry or a restart
 
 A run stores one doubt for each kind and task, with the first text. So a sweep of 1,000 trials sends one message.

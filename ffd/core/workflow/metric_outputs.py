@@ -2,7 +2,7 @@
 
 Depending on that name, the output gets the metric's last value, minimum or maximum.
 
-Each replica reports the last values that it has read (`ffd._runner.curves`) when it exits, as outputs with reserved
+Each replica reports the last values that it has read (`ffd.runner.curves`) when it exits, as outputs with reserved
 keys. They count only when the whole attempt has succeeded, because any replica may still set the output itself:
 
     rank 2 exits    metrics loss=0.7 and accuracy=0.8

@@ -4,10 +4,10 @@ import posixpath
 import re
 from typing import Final
 
-from ffd._portable.task_fields import ONE_LINE_TASK as ONE_LINE_TASK
 from ffd.core.effects import Launch
 from ffd.core.packed_env import artifact_variable
 from ffd.core.spec import Spec
+from ffd.portable.task_fields import ONE_LINE_TASK as ONE_LINE_TASK
 
 COMMAND_FILENAME: Final = "<command>"  # what clients call the file that they build for a one-line job
 ONE_LINE_ARTIFACT: Final = "files"

@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY, with_nulls
 from ffd.core.limits import Limits
 from ffd.core.model import Attempt
 from ffd.core.spec import OutputType, Task
 from ffd.core.spec_rules.locations import STORED_URI
+from ffd.portable.non_finite import NULL_WARNING, NULL_WARNING_KEY, with_nulls
 
 FIRST_RANK = (0, 0)  # (replica, local rank) of the process whose outputs win over all others
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value

@@ -18,7 +18,7 @@ from ffd.protocol.disk_shapes import KeptOnClaim, RunFiles
 from ffd.views.kept_directories import KeptDirectory, kept_directories
 
 if TYPE_CHECKING:
-    from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+    from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 READING_LIMIT_MS = 5_000  # for one request, because each finished run must be loaded from the store
 

@@ -1,6 +1,6 @@
 """Keep a task from resuming its checkpoints with other bucket objects than it had before.
 
-A task with `checkpoint` reports the version of each bucket input after the download (`_runner.inputs.bucket_versions`).
+A task with `checkpoint` reports the version of each bucket input after the download (`runner.inputs.bucket_versions`).
 
     attempt 1   s3://data/train/ has the version 4f1c                   is recorded
     attempt 2   it has 9b07, and there are checkpoints                  fails with the cause `input`

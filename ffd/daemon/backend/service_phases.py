@@ -1,4 +1,4 @@
-"""Answer the task wrapper of a service whose program has failed (`ffd._runner.service_role`).
+"""Answer the task wrapper of a service whose program has failed (`ffd.runner.service_role`).
 
 A *service* is a gang role that serves the other replicas. Its wrapper reports these *phases* through the same call as
 those in `staging`. The report's fields are its *parts*.

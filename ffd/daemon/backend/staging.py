@@ -1,4 +1,4 @@
-"""Answer the task wrapper (`ffd._runner.wrapper`), which reports each replica's phase and waits for its gang.
+"""Answer the task wrapper (`ffd.runner.wrapper`), which reports each replica's phase and waits for its gang.
 
 A *phase* names what a replica is doing around its program, or what it asks for. Its *parts* are string fields.
 
@@ -10,7 +10,7 @@ A *phase* names what a replica is doing around its program, or what it asks for.
     "saved"       records that a checkpoint was found          always
     "unsaved"     records that a restart loses progress        always
     "leading"     remembers the replica's `parts`              always
-    "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
+    "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`runner.launchers`)
     "checkpoints" records a match of `checkpoint.each`         always
     "evictions"   answers with the order of their eviction     always
     "inputs"      compares the versions of bucket inputs       they fit the checkpoints (`input_versions`)
@@ -18,12 +18,12 @@ A *phase* names what a replica is doing around its program, or what it asks for.
     "keepalive"   notes that it can hear the task              always
     other text    shows the text in `ffd why`                  always
 
-Two more phases serve `store_on_failure` (`ffd._runner.artifacts.failure_store`), and never wait. "program-ended" may
+Two more phases serve `store_on_failure` (`ffd.runner.artifacts.failure_store`), and never wait. "program-ended" may
 have the program's exit code, and answers whether all programs of the gang have ended, and whether a retry
 follows. "stored-on-failure" records artifacts. `uploads` has the phases about space in the blob store, and
 `service_phases` those about a service's failures.
 
-The phases "listed", "uploaded" and "finished" store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). In
+The phases "listed", "uploaded" and "finished" store a gang's artifacts (`ffd.runner.artifacts.gang_exchange`). In
 each, rank 0 proceeds once all ranks have reported it, and gets their parts. The others proceed once rank 0 has exited
 or has reported the next phase, and get its parts. With gang roles, only the lead role's replicas (`writers`) have
 artifacts. They then stand for the gang, and the first of them for rank 0.
@@ -36,7 +36,6 @@ import re
 
 import msgspec
 
-from ffd._portable import keepalive
 from ffd.core.handlers.failure_artifacts import would_retry
 from ffd.core.model import Attempt, AttemptId, Item
 from ffd.core.reports import (
@@ -57,6 +56,7 @@ from ffd.daemon.execution.long_polls import item_key
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.daemon.running_term import require_running
 from ffd.errors import Refusal
+from ffd.portable import keepalive
 from ffd.protocol.shapes import StagingState
 
 READY, FINISHED = "ready", "finished"

@@ -29,7 +29,7 @@ from ffd.views.explain.sentences import sentence, shell_ref
 PHASES = ("reserving", "requiring", "released", "refused")
 SHOWN_MS = 45_000  # a replica repeats "refused" every 15 seconds while it waits
 _NUMBER = re.compile(r"[0-9]{1,18}")
-_RESCUE = re.compile(r"ffd cp --checkpoint '[\w./\[\]-]+:\.ffd/rescued' DEST")  # see `_runner.artifacts.store`
+_RESCUE = re.compile(r"ffd cp --checkpoint '[\w./\[\]-]+:\.ffd/rescued' DEST")  # see `runner.artifacts.store`
 _KEPT = re.compile(r"the program had finished, and ([\w-]+ remains at .+)")
 
 

@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ffd import __version__
-from ffd._portable.buckets import BUCKET_SCHEMES
 from ffd.core.text import counted, some
 from ffd.daemon.backup import database, layout, sources
 from ffd.daemon.backup.database import Contents
@@ -44,6 +43,7 @@ from ffd.plugins import registry
 from ffd.plugins.interfaces import optional
 from ffd.plugins.store.statedir import MARKS, HighWater
 from ffd.plugins.support.concurrency import for_each
+from ffd.portable.buckets import BUCKET_SCHEMES
 
 DATABASE_PIECE_BYTES = 256 << 10  # small, because a few changed pages make a whole piece new
 DATA_TABLES = ("blobs", "cold_logs")  # the settings that say where data is

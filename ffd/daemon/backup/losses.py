@@ -25,10 +25,10 @@ from ffd.daemon.write_path.restores import Loss
 from ffd.errors import FfdError
 from ffd.host.config.settings import Settings
 from ffd.plugins import registry
-from ffd.plugins._runtime.local.mark_file import MarkFile
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.interfaces.marks import MarkPlace
 from ffd.plugins.ports import Batch, Store
+from ffd.plugins.runtime.local.mark_file import MarkFile
 from ffd.plugins.store import statedir
 from ffd.protocol.address import default_state_dir
 

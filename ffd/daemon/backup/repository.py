@@ -18,7 +18,6 @@ import anyio
 import anyio.abc
 import anyio.lowlevel
 
-from ffd._portable.buckets import BUCKET_SCHEMES
 from ffd.daemon.backup import layout
 from ffd.daemon.backup.layout import BLOBS, Entry, Manifest, Piece
 from ffd.daemon.backup.settings import BackupSettings
@@ -27,6 +26,7 @@ from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.blobs.directory import INCOMING, DirectoryBlobStore
 from ffd.plugins.interfaces.blob_store import BlobInfo, BlobStore
 from ffd.plugins.support.concurrency import for_each
+from ffd.portable.buckets import BUCKET_SCHEMES
 
 PACK_BYTES = 8 << 20  # a pack is stored once it has this size
 REQUESTS_COUNT = 4

@@ -26,7 +26,7 @@ from ffd.daemon.backup.layout import RUNS
 from ffd.daemon.backup.repository import PieceReader, in_stored_order
 from ffd.daemon.backup.sources import DirectorySource, Listing, by_unit, workflow_of
 from ffd.daemon.write_path.marks import read_mark
-from ffd.plugins._runtime.local.mark_file import MarkFile
+from ffd.plugins.runtime.local.mark_file import MarkFile
 
 STAGING = ".restoring"
 

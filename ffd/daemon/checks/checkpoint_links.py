@@ -13,7 +13,6 @@ from functools import partial
 
 import anyio
 
-from ffd._portable.contexts import default_state_dir
 from ffd.core.reports import AnyReport, DoubtFound, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
@@ -22,6 +21,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.write_path.records import read_record
 from ffd.errors import Unavailable
 from ffd.plugins.support.runtime_history import period_of, read_periods
+from ffd.portable.contexts import default_state_dir
 from ffd.views.checkpoint_locations import managed_path, path_in_run_dir
 
 FILES_COUNT = 10_000  # for each item

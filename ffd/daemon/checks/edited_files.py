@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import anyio
 from msgspec.structs import replace
 
-from ffd._portable.command_words import is_source
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.core.state.apply import State
@@ -23,6 +22,7 @@ from ffd.core.workflow.same_work import EDITED_FILES_WARNING, declared_files
 from ffd.daemon.checks.file_digests import current_digest
 from ffd.daemon.checks.reader import FileReader
 from ffd.host.config.limits import Limits
+from ffd.portable.command_words import is_source
 
 if TYPE_CHECKING:
     from ffd.daemon.checks.run_checks import RunChecks

@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES, join_path
 from ffd.core.effects import SubmittedFile
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec
@@ -31,6 +30,7 @@ from ffd.daemon.checks.unnamed_edits import UnnamedEdits
 from ffd.daemon.queries.reads import Reads
 from ffd.host.file_changes.sources import Disk, compare
 from ffd.host.file_changes.submitted import version_of
+from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, join_path
 
 
 class _Results(NamedTuple):

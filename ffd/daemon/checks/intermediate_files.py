@@ -23,11 +23,11 @@ from typing import Literal
 
 import msgspec
 
-from ffd._portable.program_files import has_name
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.same_work import without_file_versions
 from ffd.host.file_changes.sources import Disk, compare, has_only_grown
 from ffd.host.file_changes.versions import FileVersion, decode_version
+from ffd.portable.program_files import has_name
 
 PATTERNS_COUNT = 50
 NAMED_LEVELS_COUNT = 3  # A task may name a file by its directory, or by that directory's parent.

@@ -23,9 +23,6 @@ from typing import NamedTuple
 import anyio
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import is_source, join_path, parse_command
-from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd.core.cache.cache_key import render_task_or_role
 from ffd.core.cache.hit_checks import restores_outputs
 from ffd.core.cache.reads import (
@@ -64,6 +61,9 @@ from ffd.host.file_changes.named_paths import WORDS_COUNT, Command, Found, Searc
 from ffd.host.file_changes.sources import ENTRIES_COUNT, Disk, tree_root
 from ffd.host.file_changes.versions import encode_version
 from ffd.host.read_recorder import CLOCK_TICK_NS, OPTIONAL
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import is_source, join_path, parse_command
+from ffd.portable.logs_and_caches import is_log_or_cache
 
 TIMEOUT_S = 20.0  # for each attempt
 REQUEST_TIMEOUT_S = 5.0  # while a worker waits for its next value

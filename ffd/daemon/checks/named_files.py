@@ -13,8 +13,6 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from ffd._portable.command_words import Word, is_source, join_path, parse_command
-from ffd._portable.program_files import FILES_COUNT, locate, used_files
 from ffd.compiler.sbatch import script_candidates
 from ffd.core.effects import Launch, SubmittedFile
 from ffd.core.roles import all_role_tasks
@@ -25,6 +23,8 @@ from ffd.host.file_changes.named_paths import KERNEL_PATHS
 from ffd.host.file_changes.sources import tree_root
 from ffd.host.file_changes.stalls import visit
 from ffd.host.file_changes.submitted import read_submitted
+from ffd.portable.command_words import Word, is_source, join_path, parse_command
+from ffd.portable.program_files import FILES_COUNT, locate, used_files
 
 SCANNED_TASKS_COUNT = 1_000
 SCANNED_CHARS = 100_000  # of the commands of one workflow

@@ -20,7 +20,6 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from ffd._portable.program_files import has_name, program_files, read_file
 from ffd.core.cache.cache_key import render_task
 from ffd.core.expr import ExprError
 from ffd.core.model import AttemptId
@@ -31,6 +30,7 @@ from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks.reader import FileReader, unread_text
 from ffd.host.file_changes.stalls import visit
+from ffd.portable.program_files import has_name, program_files, read_file
 
 CHECKED_COUNTS = (2, 4, 8)
 REMEMBERED_COUNT = 1_000  # fan-outs; the oldest is forgotten

@@ -11,8 +11,8 @@ import re
 from collections.abc import Mapping, Sequence
 from itertools import dropwhile, takewhile
 
-from ffd._portable.shell_commands import SCRIPT_CHARS, ShellScript, is_shell
 from ffd.core.effects import Launch
+from ffd.portable.shell_commands import SCRIPT_CHARS, ShellScript, is_shell
 
 _PYTHON = re.compile(r"python[\d.]*|torchrun|accelerate|deepspeed|.*\.py")
 _INTERPRETER = re.compile(r"python[\d.]*")

@@ -16,7 +16,6 @@ from pathlib import PurePath
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import is_source
 from ffd.core.effects import ReadsCheck
 from ffd.core.reports import ChangedReads
 from ffd.daemon.checks.reader import FileReader
@@ -25,6 +24,7 @@ from ffd.host.file_changes.sources import Disk, Snapshot, SubmittedDisk, Verdict
 from ffd.host.file_changes.versions import FileVersion, ListingVersion, Version, decode_version
 from ffd.host.read_recorder import NAMES_COUNT
 from ffd.host.submitted.texts import TaskView
+from ffd.portable.command_words import is_source
 
 PARENTS_COUNT = 6  # how many levels of a submit directory may be the root of its checkout
 

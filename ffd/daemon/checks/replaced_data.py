@@ -10,8 +10,6 @@ import stat
 from contextlib import suppress
 from itertools import islice
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import join_path, parse_command
 from ffd.core.model import Workflow
 from ffd.core.packed_env import has_inputs
 from ffd.core.roles import role_tasks
@@ -23,6 +21,8 @@ from ffd.core.workflow.work_queue.owners import done_count
 from ffd.host.file_changes.named_paths import KERNEL_PATHS, WORDS_COUNT
 from ffd.host.file_changes.sources import change_time_ns
 from ffd.host.file_changes.stalls import visit
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import join_path, parse_command
 
 ENTRIES_COUNT = 1_000  # of one directory
 

@@ -20,17 +20,6 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import (
-    COMMENT,
-    MAKEFILES,
-    SHELL_SUFFIXES,
-    WRITTEN,
-    is_source,
-    join_path,
-    parse_command,
-)
-from ffd._portable.program_files import has_name
-from ffd._portable.shell_commands import is_script_option, is_shell
 from ffd.core.effects import Launch, RoleLaunch, SubmittedFile
 from ffd.core.spec_rules.command_text import VARIABLE as VALUE_PREFIX
 from ffd.daemon.checks.named_files import launch_words
@@ -40,6 +29,17 @@ from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.host.submitted.languages import is_foreign_code, is_python
 from ffd.host.submitted.texts import OLDER, SAME, UNSETTLED, TaskView
+from ffd.portable.command_words import (
+    COMMENT,
+    MAKEFILES,
+    SHELL_SUFFIXES,
+    WRITTEN,
+    is_source,
+    join_path,
+    parse_command,
+)
+from ffd.portable.program_files import has_name
+from ffd.portable.shell_commands import is_script_option, is_shell
 
 COMPARED_COUNT = 2_000  # Further edits are left to the hook.
 DELETED_COUNT = 200  # modules

@@ -33,8 +33,6 @@ import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.command_words import Word, join_path
-from ffd._portable.program_files import locate
 from ffd.compiler.sbatch import script_candidates
 from ffd.core.commands import Accepted, Answer, Done
 from ffd.core.effects import Launch, SubmittedFile
@@ -60,6 +58,8 @@ from ffd.host.file_changes.sources import Disk, compare, has_only_grown, last_de
 from ffd.host.file_changes.submitted import doubt_about_edits, edited_names, find_edits, is_unchanged, version_of
 from ffd.host.file_changes.versions import FileVersion
 from ffd.plugins.interfaces.records import Attachment, Changes
+from ffd.portable.command_words import Word, join_path
+from ffd.portable.program_files import locate
 
 USED_PATHS_COUNT = 10_000  # data files of ended runs that the daemon remembers
 SHARED_WAIT_MS = 500  # how long launches wait for another launch that reads the same files

@@ -29,8 +29,6 @@ from weakref import WeakValueDictionary
 import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import CODE_SUFFIXES, join_path
 from ffd.core.effects import Launch, Submitted, SubmittedFile
 from ffd.core.model import AttemptId, Doubt, Workflow
 from ffd.core.packed_env import artifact_locations
@@ -50,6 +48,8 @@ from ffd.host.submitted.search import Files, Search, is_storable, signature_of
 from ffd.host.submitted.store import Entry, SourceStore, Submission, delete_copies
 from ffd.host.submitted.texts import FOREVER_NS, StoredSet, TaskView, key_of, mark_written
 from ffd.plugins.interfaces import optional
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import CODE_SUFFIXES, join_path
 
 ROOTS_COUNT = 8  # the submit directory, and working directories
 OUTPUTS_COUNT = 50

@@ -16,14 +16,14 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import NamedTuple
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import CODE_SUFFIXES, COMMENT, MAKEFILES, Word, is_source, join_path, names_in
-from ffd._portable.program_files import FILES_COUNT, inputs_of, locate, used_files
 from ffd.daemon.checks.named_files import READ_BYTES, expand_glob, is_data
 from ffd.host.file_changes.named_paths import KERNEL_PATHS
 from ffd.host.file_changes.stalls import visit
 from ffd.host.file_changes.submitted import read_submitted
 from ffd.host.submitted.texts import TaskView, key_of
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import CODE_SUFFIXES, COMMENT, MAKEFILES, Word, is_source, join_path, names_in
+from ffd.portable.program_files import FILES_COUNT, inputs_of, locate, used_files
 
 VERSIONS_COUNT = 100  # of one directory; code comes first
 

@@ -16,7 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ffd._portable.program_files import has_name
 from ffd.core.cache.reads import upstream_names
 from ffd.core.model import AttemptId
 from ffd.core.reports import ChangedReads
@@ -30,6 +29,7 @@ from ffd.host.file_changes.named_paths import TREES_COUNT, Command, Search
 from ffd.host.file_changes.sources import Disk
 from ffd.host.file_changes.stalls import visit
 from ffd.host.read_recorder import CLOCK_TICK_NS
+from ffd.portable.program_files import has_name
 
 OUTPUTS_COUNT = 5_000  # of one run, watched for what its later tasks do to them
 LAST_ITEMS_COUNT = 32  # In a larger fan-out, the outputs are examined only when the last items end.

@@ -35,9 +35,6 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.command_words import join_path, parse_command
-from ffd._portable.logs_and_caches import is_log_or_cache, may_be_result
-from ffd._portable.program_files import has_name
 from ffd.core.reports import ChangedReads
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.daemon.checks.write_records import SeenFile, WriteRecords
@@ -45,6 +42,9 @@ from ffd.host import read_recorder as recorder
 from ffd.host.file_changes.named_paths import COMMAND_CHARS, Command, Search, Writes
 from ffd.host.file_changes.sources import Disk, Verdict, compare, has_only_grown, tree_root
 from ffd.host.file_changes.versions import FileVersion, ListingVersion, decode_version, encode_version
+from ffd.portable.command_words import join_path, parse_command
+from ffd.portable.logs_and_caches import is_log_or_cache, may_be_result
+from ffd.portable.program_files import has_name
 
 WRITTEN_COUNT = 100  # in one note
 DATA_COUNT = 400  # in one note

@@ -24,7 +24,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
-from ffd._portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE, keepalive_interval_ms
 from ffd.core.model import AttemptId
 from ffd.core.state.apply import State
 from ffd.core.workflow.files.staging import needs_staging
@@ -34,6 +33,7 @@ from ffd.daemon.execution.reporters import Reporters
 from ffd.errors import FfdError
 from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import Runtime
+from ffd.portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE, keepalive_interval_ms
 from ffd.views.gang_roles import watched_ranks
 
 LATE_KEEPALIVE_FACTOR = 3  # after this many intervals without a keepalive, a task is cut off

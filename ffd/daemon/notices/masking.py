@@ -18,7 +18,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from ffd._portable.masker import LOG_MASK, log_masker
 from ffd.core.cache.cache_key import render_task_or_role
 from ffd.core.expr import ExprError
 from ffd.core.key_variables import (
@@ -38,6 +37,7 @@ from ffd.daemon.execution.inherited_keys import InheritedKeys
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.errors import Refusal
 from ffd.plugins.secrets import run_secrets, stored
+from ffd.portable.masker import LOG_MASK, log_masker
 
 MASKING_RUNTIMES = ("kubernetes", "local", "slurm")  # They mask secrets before a log leaves the task. A plugin may not.
 SEARCHED_CHARS = 64 << 10  # of each script, command and file

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-from ffd._portable.contexts import SLURM_SETTINGS_FILE
 from ffd.core.state.apply import State
 from ffd.core.text import counted
 from ffd.daemon.dependencies import Dependencies
@@ -24,6 +23,7 @@ from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.records import Changes
 from ffd.plugins.ports import Store
 from ffd.plugins.support.runtime_history import MAX_PERIODS_COUNT, RECORD, Period, period_of, read_periods
+from ffd.portable.contexts import SLURM_SETTINGS_FILE
 
 
 async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Changes:

@@ -1,7 +1,7 @@
 """The daemon's settings and their TOML loader. `config/ffd.toml` lists every setting with its default.
 
 Settings are read once at startup, passed down as arguments and never modified. This module reads no environment
-variables. Client settings are in `ffd._portable.contexts`.
+variables. Client settings are in `ffd.portable.contexts`.
 
 A setting's name ends with its unit. A `_ms` value may also be a duration string ("30s", "1h30m", "30d"), and a `_bytes`
 value may be a size string ("64MiB", "4G"). All invalid values and unknown keys are reported together, with spelling
@@ -23,7 +23,6 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from ffd._portable.addresses import split_address
 from ffd.core.cluster.node_health import MAX_FAILURES
 from ffd.core.policy import Policy
 from ffd.core.spec_rules.scalars import InvalidScalar, duration_ms, size_bytes
@@ -31,6 +30,7 @@ from ffd.core.text import did_you_mean
 from ffd.errors import Refusal, WrongSettings
 from ffd.host.config import extensions
 from ffd.host.config.limits import Limits
+from ffd.portable.addresses import split_address
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

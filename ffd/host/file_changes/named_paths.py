@@ -30,8 +30,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import (
+from ffd.host import read_recorder as recorder
+from ffd.host.file_changes.sources import Disk, Snapshot, Source, Tree, compare, tree_root
+from ffd.host.file_changes.stalls import visit
+from ffd.host.file_changes.versions import FileVersion, TreeVersion
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import (
     CODE_SUFFIXES,
     COMMENT,
     PATH_CHARS,
@@ -42,12 +46,8 @@ from ffd._portable.command_words import (
     may_be_path,
     parse_command,
 )
-from ffd._portable.logs_and_caches import is_log_or_cache, may_be_result
-from ffd._portable.program_files import commands_of, has_name, inputs_of, read_file, used_files
-from ffd.host import read_recorder as recorder
-from ffd.host.file_changes.sources import Disk, Snapshot, Source, Tree, compare, tree_root
-from ffd.host.file_changes.stalls import visit
-from ffd.host.file_changes.versions import FileVersion, TreeVersion
+from ffd.portable.logs_and_caches import is_log_or_cache, may_be_result
+from ffd.portable.program_files import commands_of, has_name, inputs_of, read_file, used_files
 
 WORDS_COUNT = 1_000  # of one command or script
 COMMAND_CHARS = 100_000

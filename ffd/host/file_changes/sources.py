@@ -22,10 +22,10 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import CODE_SUFFIXES, join_path
 from ffd.host import read_recorder as recorder
 from ffd.host.file_changes.stalls import visit
 from ffd.host.file_changes.versions import FileVersion, ListingVersion, TreeVersion, Version, encode_version
+from ffd.portable.command_words import CODE_SUFFIXES, join_path
 
 COMPARED_BYTES = 1 << 30  # No recorded checksum is of a larger file, not even in a snapshot.
 CHUNK_BYTES = 1 << 20

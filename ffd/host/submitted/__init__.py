@@ -8,7 +8,7 @@
 | `texts`                  | Reads the stored text, and decides whether a task gets it           | Both        |
 | `hook`                   | Gives that text to Python, and notes the source files it writes     | Each task   |
 
-`daemon.checks.submitted_sources` calls the daemon's part. `plugins._runtime.submitted_hook` installs the hook.
+`daemon.checks.submitted_sources` calls the daemon's part. `plugins.runtime.submitted_hook` installs the hook.
 
 A copy of the directory would move the task's outputs, and mount namespaces are often forbidden.
 """

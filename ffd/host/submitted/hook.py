@@ -3,7 +3,7 @@
 Each file is compared when it is imported or opened, because an edit can come while a program still imports its
 libraries. The task runs in the user's directory, so `__file__`, data and outputs are where they are in a terminal.
 
-The processes of a replica append what happened to its *journal*, which `plugins._runtime.submitted_hook` reads at the
+The processes of a replica append what happened to its *journal*, which `plugins.runtime.submitted_hook` reads at the
 exit. Each entry is a kind from this module or from `texts`, a space and a value, and ends with a NUL.
 
 A copy of this file runs as each process starts, on Python 3.8 or newer. It must be quick to import, and not import ffd.
@@ -64,7 +64,7 @@ _builtin_open = io.open
 
 
 class _Hook:
-    """One process's view of the source files. `plugins._runtime.submitted_hook` builds the hook's `settings`."""
+    """One process's view of the source files. `plugins.runtime.submitted_hook` builds the hook's `settings`."""
 
     def __init__(self, settings: dict[str, list[str]]) -> None:
         times = [int(text) for text in settings.get("unobserved", ())]

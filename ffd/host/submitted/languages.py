@@ -3,7 +3,7 @@
 The *hook* (see this package) gives a task the submitted text of an edited file, which works only where Python reads it.
 """
 
-from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES
+from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES
 
 
 def is_python(path: str, text: bytes) -> bool:

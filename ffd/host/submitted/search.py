@@ -13,12 +13,12 @@ from contextlib import suppress
 from itertools import islice
 from stat import S_ISREG
 
-from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES, is_source
-from ffd._portable.credential_files import is_credential
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted import ignore_rules
 from ffd.host.submitted.ignore_rules import IgnoreFile, Repository, is_ignored
 from ffd.host.submitted.texts import SETTINGS_DIRS
+from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES, is_source
+from ffd.portable.credential_files import is_credential
 
 ENTRIES_COUNT = 20_000  # of all directories
 SAMPLE_COUNT = 1_000  # A directory is data if it has more entries, and none of this many is code.

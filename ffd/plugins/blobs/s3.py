@@ -23,12 +23,12 @@ import obstore
 import obstore.store
 from obstore.exceptions import BaseError, GenericError, PermissionDeniedError, UnauthenticatedError
 
-from ffd._portable.buckets import AMAZON, AZURE, GOOGLE, Service, error_reason, is_wrong_region, split_uri
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.blobs.signed_uploads import COPY_MISUSE, SignedUpload, Verdict, bind, probe, with_key
 from ffd.plugins.blobs.signing_key import Key, KeySource
 from ffd.plugins.interfaces.blob_store import BlobInfo, check_key, missing_object
+from ffd.portable.buckets import AMAZON, AZURE, GOOGLE, Service, error_reason, is_wrong_region, split_uri
 
 PART_BYTES = 5 << 20  # the smallest part that a multipart upload may have
 RETRIES: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=30)}  # callers retry longer outages

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from ffd._portable.buckets import BUCKET_SCHEMES as BUCKET_SCHEMES
+from ffd.portable.buckets import BUCKET_SCHEMES as BUCKET_SCHEMES
 
 _URL = re.compile(r"file:///.*|(s3|gs|az)://[a-z0-9][a-z0-9._-]*(/[\w=,@-][\w.=,@-]*)*/?", re.ASCII)
 _ENDPOINT = re.compile(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", re.ASCII)

@@ -19,9 +19,9 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 import aiohttp
 from yarl import URL
 
-from ffd._portable.tls import default_context
 from ffd.errors import Unavailable
 from ffd.plugins.interfaces.blob_store import BlobStore
+from ffd.portable.tls import default_context
 
 CHECKSUM = "x-amz-checksum-sha256"
 # Some servers obey an unsigned header that turns an upload into a copy of any object. A signed condition that no object

@@ -1,6 +1,6 @@
 """The optional runtime interface behind `ffd cp`.
 
-A runtime starts `_runtime.file_sender` wherever the files are, and the daemon passes its output on to the client.
+A runtime starts `runtime.file_sender` wherever the files are, and the daemon passes its output on to the client.
 """
 
 from contextlib import AbstractAsyncContextManager

@@ -1,6 +1,6 @@
 """Samples of the resources that a replica really uses, and the optional runtime feature that delivers them.
 
-A value that could not be measured is None, never 0. `ffd._runner.sampling` produces these types as JSON.
+A value that could not be measured is None, never 0. `ffd.runner.sampling` produces these types as JSON.
 """
 
 from collections.abc import AsyncIterator, Sequence

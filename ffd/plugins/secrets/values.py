@@ -1,6 +1,6 @@
 """The rules for a secret's value that apply to both secret files and stored secrets."""
 
-from ffd._portable.masker import MIN_SECRET_CHARS
+from ffd.portable.masker import MIN_SECRET_CHARS
 
 
 class MissingSecretWarning(str):

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import aiohttp
 
-from ffd._portable import tcp
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.event_sink import RetryLater, SinkSettings
 from ffd.plugins.sinks.tls import tls_context
 from ffd.plugins.support.server_url import ServerUrl
+from ffd.portable import tcp
 
 TIMEOUT_S = 20
 MAX_RESPONSE_BYTES = 4_096  # the rest of a response is not read

@@ -13,9 +13,9 @@ from redis.asyncio import Connection, Redis, SSLConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ffd._portable import tcp
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import Message, SinkContext, SinkSettings, SinkTraits
+from ffd.portable import tcp
 
 # Lua that sets `held` to the stored position, or to "" if the stream has been deleted. KEYS: the names of the stream
 # and of the position. `pcall` lets a user without the permission for EXISTS continue.

@@ -3,9 +3,9 @@
 import asyncio
 import ssl
 
-from ffd._portable.tls import default_context
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import SinkSettings
+from ffd.portable.tls import default_context
 
 
 async def tls_context(settings: SinkSettings) -> ssl.SSLContext | None:

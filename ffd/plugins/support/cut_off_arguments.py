@@ -10,7 +10,7 @@ import posixpath
 import re
 from itertools import dropwhile
 
-from ffd._portable.shell_commands import ShellScript, ShellWord
+from ffd.portable.shell_commands import ShellScript, ShellWord
 
 NESTING_COUNT = 2  # levels of scripts inside a script
 

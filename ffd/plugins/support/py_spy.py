@@ -3,7 +3,7 @@
 py-spy runs with `--nonblocking`: it only reads memory, and never attaches to the process or pauses it. It can therefore
 be killed at any moment. In exchange, a read can fail while a thread is running, and is then repeated.
 
-`ffd.plugins._runtime.stack_probe` uses this module inside a replica, so it may import only the standard library, and
+`ffd.plugins.runtime.stack_probe` uses this module inside a replica, so it may import only the standard library, and
 must run on Python 3.8.
 """
 

@@ -1,4 +1,4 @@
-"""The `[python]` settings, and how each runtime provides Python environments (see `ffd._runner.python_env.setup`).
+"""The `[python]` settings, and how each runtime provides Python environments (see `ffd.runner.python_env.setup`).
 
 A `PythonHost` tells the task wrapper where environments are kept and how to run uv.
 """
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 if TYPE_CHECKING:
-    from ffd._runner.python_env.setup import PythonHost
+    from ffd.runner.python_env.setup import PythonHost
 
 ENVS_BYTES = 50 << 30
 INPUTS_BYTES = 50 << 30  # for the read-only inputs, which are kept beside the environments

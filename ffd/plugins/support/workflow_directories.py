@@ -20,7 +20,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
-from ffd._portable.checkpoint_dir import KEPT_ELSEWHERE, KEPT_PREFIX, KEPT_SUFFIX
+from ffd.portable.checkpoint_dir import KEPT_ELSEWHERE, KEPT_PREFIX, KEPT_SUFFIX
 
 USED_BY, USES, EXPIRED = "used-by", "uses", "expired"  # These cannot collide with task files, which contain dots.
 _REPLICA_LOG = re.compile(r"[^.]+\.\d+\.\d+(/\d+)?\.log")

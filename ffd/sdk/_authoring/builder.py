@@ -32,7 +32,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
-from ffd._portable.task_fields import merge_fields
+from ffd.portable.task_fields import merge_fields
 from ffd.sdk._authoring.assumptions import user_frame
 from ffd.sdk._authoring.imported_text import remember_modules
 from ffd.sdk._authoring.pickled import FILE_PLACES_HINT, PICKLED, PLACES_HINT, holds_pickles, pickle_path

@@ -4,12 +4,12 @@ A task's only process copies the file at once. In a gang or under a launcher, ot
 the same directory. Each process then only adds a line to the list `PATH.returned`, and the task wrapper copies:
 
     rank 0 returns ckpt, in its private directory     its wrapper copies it when the replica's processes have ended
-    rank 1 returns ckpt, in its private directory     likewise; `_runner.artifacts.store` then merges it into rank 0's
+    rank 1 returns ckpt, in its private directory     likewise; `runner.artifacts.store` then merges it into rank 0's
     rank 2 returns /data/ckpt, which all can read     its wrapper sends the path, and rank 0's copies it at the end
 
 The program calls `hand_over`. Rank 0's wrapper calls `collect_returned`, and the others call `send_returned`.
 
-A link in a returned directory is copied as its content, unless that may be private (see `_portable.outside_links`).
+A link in a returned directory is copied as its content, unless that may be private (see `portable.outside_links`).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.outside_links import may_follow
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.outside_links import may_follow
 from ffd.sdk.context import read_env
 from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES
 from ffd.sdk.task_api.lines import notice
@@ -58,7 +58,7 @@ class _Returned(NamedTuple):
 
 
 def note_returned(path: str | os.PathLike[str]) -> None:
-    """Tell the task wrapper that `path` is stored, so that it raises no doubt about it (`_runner.function_files`)."""
+    """Tell the task wrapper that `path` is stored, so that it raises no doubt about it (`runner.function_files`)."""
     with contextlib.suppress(KeyError, OSError), open(os.environ[LIST_VARIABLE], "ab") as file:
         file.write(os.fsencode(os.path.realpath(path)) + b"\0")
 

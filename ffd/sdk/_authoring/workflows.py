@@ -23,7 +23,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
-from ffd._portable.task_fields import PYTHON_LABEL
+from ffd.portable.task_fields import PYTHON_LABEL
 from ffd.sdk._authoring.assumptions import Assumptions, assumptions, text_readers
 from ffd.sdk._authoring.builder import (
     PARAM_TYPES,

@@ -16,8 +16,8 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from ffd._portable.addresses import is_tls
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.portable.addresses import is_tls
 from ffd.sdk.blob_store.batches import DAEMON_COUNT, MIN_DIRECT_BYTES, Batches, Upload
 from ffd.sdk.blob_store.manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk.blob_store.upgraded_upload import UpgradingPool
@@ -62,7 +62,7 @@ class BlobClient:
         self.retries = BlockingRetries(home, patience_s, repair_s=0.0, has_connected=False)
         self._renew: Callable[[str], bool] = lambda rejected: False  # returns whether there is another token to try
         if isinstance(token, str):
-            from ffd._portable.credentials import TokenSource
+            from ffd.portable.credentials import TokenSource
 
             tokens = TokenSource(address, token)
             token, self._renew = tokens.token, tokens.renew
@@ -128,7 +128,7 @@ class BlobClient:
             self.sent_bytes += size
 
     def discard(self, digest: str, key: str) -> None:
-        """Delete a temporary blob (see `_runner.artifacts.gang_store`)."""
+        """Delete a temporary blob (see `runner.artifacts.gang_store`)."""
         self._request("DELETE", _route(digest), {"key": key})
 
     def get(self, digest: str) -> bytes:

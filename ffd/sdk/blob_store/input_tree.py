@@ -11,8 +11,8 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 
-from ffd._portable.credential_files import PRIVATE_KEY_BYTES, is_credential, is_private_key, key_set_in
 from ffd.errors import Refusal
+from ffd.portable.credential_files import PRIVATE_KEY_BYTES, is_credential, is_private_key, key_set_in
 from ffd.sdk.blob_store.manifest import EXECUTABLE, FILE, LINK, Entry
 from ffd.sdk.blob_store.transfer import scan_tree
 from ffd.sdk.snapshots.tree import home_directory

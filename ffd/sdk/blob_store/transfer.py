@@ -19,8 +19,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
-from ffd._portable.checkpoint_dir import CheckpointLink
 from ffd.errors import Refusal
+from ffd.portable.checkpoint_dir import CheckpointLink
 from ffd.sdk.blob_store import chunking
 from ffd.sdk.blob_store.batches import Batches, Upload
 from ffd.sdk.blob_store.chunking import Span

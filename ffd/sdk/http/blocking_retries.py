@@ -1,4 +1,4 @@
-"""The retry loop of the SDK's blocking clients, `blob_store.client` and `_runner.daemon_link`."""
+"""The retry loop of the SDK's blocking clients, `blob_store.client` and `runner.daemon_link`."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from ffd._portable import async_tcp, tcp
-from ffd._portable.addresses import endpoint_of, forward_proxy, prefix_of
+from ffd.portable import async_tcp, tcp
+from ffd.portable.addresses import endpoint_of, forward_proxy, prefix_of
 from ffd.sdk.http.problems import parse_success
 from ffd.sdk.http.tls import client_context
 from ffd.sdk.retry import within

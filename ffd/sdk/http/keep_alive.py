@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from ffd._portable import tcp
-from ffd._portable.addresses import forward_proxy, prefix_of, split_address
+from ffd.portable import tcp
+from ffd.portable.addresses import forward_proxy, prefix_of, split_address
 
 SEND_BYTES = 1 << 20
 _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)

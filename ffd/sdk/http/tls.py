@@ -6,8 +6,8 @@ import os
 import ssl
 from functools import lru_cache
 
-from ffd._portable.contexts import add_authority
-from ffd._portable.tls import default_context
+from ffd.portable.contexts import add_authority
+from ffd.portable.tls import default_context
 
 
 def client_context(protocol: str) -> ssl.SSLContext:

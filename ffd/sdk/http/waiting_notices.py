@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from ffd._portable.keepalive import WAITING_NOTICE
+from ffd.portable.keepalive import WAITING_NOTICE
 from ffd.sdk.task_api.lines import notice
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from ffd._portable.contexts import Config, Value
+from ffd.portable.contexts import Config, Value
 from ffd.sdk.calls import Calls
 from ffd.sdk.installed import child_process
 from ffd.sdk.run_calls import Source, file_fields

@@ -17,8 +17,8 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from ffd._portable.contexts import Config, Value, state_address
-from ffd._portable.local_daemon import SOCKET_PATH_BYTES, TEMPORARY_FILE, has_state, is_listening
+from ffd.portable.contexts import Config, Value, state_address
+from ffd.portable.local_daemon import SOCKET_PATH_BYTES, TEMPORARY_FILE, has_state, is_listening
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.sdk.http.http1 import Event, Http

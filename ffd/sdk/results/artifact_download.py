@@ -20,8 +20,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from ffd._portable.artifact_checksums import changed_error, is_unchanged
 from ffd.errors import FfdError, Refusal
+from ffd.portable.artifact_checksums import changed_error, is_unchanged
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.manifest import DIRECTORY, Entry, check_entries
 from ffd.sdk.blob_store.transfer import (

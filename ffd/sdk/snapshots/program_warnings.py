@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ffd._portable.cut_off_commands import script_file_warnings
-from ffd._portable.mistakes import CertainMistake
-from ffd._portable.program_problems import NOT_IN_SNAPSHOT, DiskFiles, NeededFile, ProgramCheck
 from ffd.errors import Refusal
+from ffd.portable.cut_off_commands import script_file_warnings
+from ffd.portable.mistakes import CertainMistake
+from ffd.portable.program_problems import NOT_IN_SNAPSHOT, DiskFiles, NeededFile, ProgramCheck
 from ffd.sdk.snapshots.tree import Tree
 
 

@@ -30,8 +30,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-from ffd._portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
 from ffd.errors import Refusal
+from ffd.portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
 from ffd.sdk.snapshots.archive import DOCUMENTS, FILES_COUNT
 
 DEFAULT_BYTES = 64 << 20  # the default of `limits.code_bytes`

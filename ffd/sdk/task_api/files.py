@@ -101,7 +101,7 @@ class OutputFile:
 
     def note_discarded(self, name: str, reason: str) -> None:
         """Tell the daemon why the output `name` has no value, unless the file has no space for that."""
-        from ffd._portable.report_lines import DiscardedOutput
+        from ffd.portable.report_lines import DiscardedOutput
 
         text = " ".join(reason.split())[:_REASON_CHARS]
         if os.environ.get("FFD_SECRET_NAMES"):  # A reason can quote part of a dict's key, which may be a secret.
@@ -110,7 +110,7 @@ class OutputFile:
 
     def note_nulls(self, name: str) -> None:
         """Tell the daemon that NaN or infinity in the output `name` became null, unless the file has no space."""
-        from ffd._portable.report_lines import UNKNOWN, TaskWarning
+        from ffd.portable.report_lines import UNKNOWN, TaskWarning
 
         self._write_record(TaskWarning(name, "null", UNKNOWN).line())
 

@@ -10,8 +10,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from ffd._portable.work_queue import TakenValue
 from ffd.errors import FfdError, Unavailable
+from ffd.portable.work_queue import TakenValue
 from ffd.sdk.errors import NotYet
 from ffd.sdk.http.http1 import BadResponse, Http, Response
 from ffd.sdk.http.problems import error_of, parse_problem

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
-from ffd._portable.work_queue import TakenValue
 from ffd.errors import Unavailable
+from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv, content_of
 from ffd.sdk.errors import Superseded
 from ffd.sdk.http.retry_after import delay_after

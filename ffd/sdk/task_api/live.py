@@ -52,9 +52,9 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as TooLate
 from typing import Any, TypeVar
 
-from ffd._portable.keepalive import WAITING_NOTICE
-from ffd._portable.work_queue import TakenValue
 from ffd.errors import Refusal, Unavailable
+from ffd.portable.keepalive import WAITING_NOTICE
+from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.errors import NotYet, Superseded
 from ffd.sdk.http.retry_after import delay_after

@@ -12,8 +12,8 @@ import os
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from ffd._portable.work_queue import TakenValue
 from ffd.errors import Refusal
+from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.task_api.files import OutputFile
 from ffd.sdk.task_api.lines import notice

@@ -24,14 +24,14 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
-from ffd._portable.work_queue import (
+from ffd.errors import FfdError, Refusal
+from ffd.portable.work_queue import (
     INPUTS_VARIABLE,
     MAX_LABEL_CHARS,
     MAX_NEXT_LABELS_COUNT,
     MAX_VALUES_COUNT,
     TakenValue,
 )
-from ffd.errors import FfdError, Refusal
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.reporting.lead_role import require_lead_role
 from ffd.sdk.reporting.local_rank import is_first_process

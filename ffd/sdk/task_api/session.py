@@ -17,7 +17,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from ffd._portable.work_queue import TakenValue
+from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv, read_env
 from ffd.sdk.task_api.stop import StopNotice
 from ffd.sdk.values import Progress

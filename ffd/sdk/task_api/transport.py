@@ -21,10 +21,10 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.exceptions import H2Error
 
-from ffd._portable import async_tcp
-from ffd._portable.addresses import endpoint_of
-from ffd._portable.work_queue import TakenValue
 from ffd.errors import FfdError, Unavailable
+from ffd.portable import async_tcp
+from ffd.portable.addresses import endpoint_of
+from ffd.portable.work_queue import TakenValue
 from ffd.proto.ffd.v1 import errors_pb2, tasks_pb2
 from ffd.proto.ffd.v1.tasks_grpc import TasksStub
 from ffd.sdk.errors import NotYet

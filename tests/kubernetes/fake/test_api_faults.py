@@ -30,9 +30,9 @@ from support.waiting import eventually_async
 from ffd.client.client import Client
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Fenced, PluginError, Unavailable, only_error
-from ffd.plugins._runtime.kubernetes.client import api, reflector
-from ffd.plugins._runtime.kubernetes.client.error_policy import action_for, request_kind
-from ffd.plugins._runtime.kubernetes.streams import pod_logs
+from ffd.plugins.runtime.kubernetes.client import api, reflector
+from ffd.plugins.runtime.kubernetes.client.error_policy import action_for, request_kind
+from ffd.plugins.runtime.kubernetes.streams import pod_logs
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process
@@ -67,7 +67,7 @@ async def run_through_outage(world: KubernetesWorld, client: Client, outage: Out
 @effort.each_seed([0], fresh=2)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_task_runs_exactly_once(fault: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.plugins._runtime.kubernetes.pod_client.RECREATE_S", 0)
+    monkeypatch.setattr("ffd.plugins.runtime.kubernetes.pod_client.RECREATE_S", 0)
     if fault == "silence":
         monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.5)
 

@@ -14,9 +14,9 @@ from ffd.core.effects import Waiting
 from ffd.core.reports import NodePoolsReported
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.capacity import autoscaling
 from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import StoreIdentity
+from ffd.plugins.runtime.kubernetes.capacity import autoscaling
 from ffd.testing.conformance.runtime import Wish, opened
 
 pytestmark = pytest.mark.process

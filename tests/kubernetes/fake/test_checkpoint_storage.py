@@ -11,16 +11,16 @@ from support.kubernetes.launches import make_launch
 from support.kubernetes.pod_settings import request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS
 
-from ffd._portable.checkpoint_dir import is_inside
-from ffd._runner import checkpoint_loss
-from ffd._runner.checkpoint_loss import is_pod_directory
-from ffd._runner.sidecar.environment import WATCHING_RANK
 from ffd.compiler import compile_document
 from ffd.core.effects import Staging
 from ffd.core.spec import Volume
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINT_PARENT, CHECKPOINTS
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import CHECKPOINT_PARENT, CHECKPOINTS
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.pod_overlay import overlay_errors
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.runner import checkpoint_loss
+from ffd.runner.checkpoint_loss import is_pod_directory
+from ffd.runner.sidecar.environment import WATCHING_RANK
 
 CLAIMS = [("", ""), ("", "runs"), ("saved", ""), ("saved", "runs"), ("runs", "runs")]  # for checkpoints, and for runs
 PROGRAMS = [{}, {"script": "true"}, {"staging": Staging(code="0" * 64)}]

@@ -18,9 +18,9 @@ from support.waiting import eventually_async
 
 from ffd.core.spec import Volume
 from ffd.daemon.write_path.restores import record_consent
-from ffd.plugins._runtime.kubernetes import helper_pods
-from ffd.plugins._runtime.kubernetes.claim_paths import locate_kept
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes import helper_pods
+from ffd.plugins.runtime.kubernetes.claim_paths import locate_kept
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

@@ -12,7 +12,7 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend,
 from support.waiting import eventually_async
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.lifecycle import cleanup_delay
+from ffd.plugins.runtime.kubernetes.lifecycle import cleanup_delay
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

@@ -13,7 +13,7 @@ from ffd.cli.main import main
 from ffd.compiler.mistakes.variables import gang_variable_names
 from ffd.core.spec import Gang, Resources
 from ffd.host.config import settings
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
 
 STEMS = re.compile(r"kubernetes.*|kueue|volcano|platforms|pods|slurm.*|from-sbatch|from-kubernetes|containers|nodes")
 PAGES = sorted(path for path in (ROOT / "docs").glob("*/*.md") if STEMS.fullmatch(path.stem))

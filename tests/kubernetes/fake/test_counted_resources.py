@@ -17,9 +17,9 @@ from ffd.core.reports import InventoryReported
 from ffd.core.scheduler.fit.capacity_arrays import CapacityArrays
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources, Task
-from ffd.plugins._runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
-from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins.runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
+from ffd.plugins.runtime.kubernetes.inventory.nodes import node_of
+from ffd.plugins.runtime.kubernetes.manifest.task_resources import with_defaults
 from ffd.testing.builders import gpus, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 from ffd.testing.conformance.runtime import opened

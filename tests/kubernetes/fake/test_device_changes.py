@@ -13,7 +13,7 @@ from support.kubernetes.fake_nodes import MERGE
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes import runtime
+from ffd.plugins.runtime.kubernetes import runtime
 from ffd.testing.conformance.runtime import opened
 
 pytestmark = pytest.mark.process

@@ -30,12 +30,12 @@ from ffd.core.effects import RoleLaunch, Waiting
 from ffd.core.reports import LaunchFailed, NvlinkUnavailable
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
-from ffd.plugins._runtime.kubernetes.client import optional_watch
-from ffd.plugins._runtime.kubernetes.device_kinds import DeviceKind
-from ffd.plugins._runtime.kubernetes.devices.alignment import choose_roots
-from ffd.plugins._runtime.kubernetes.inventory.nodes import pool_node
-from ffd.plugins._runtime.kubernetes.settings import PodTemplate
+from ffd.plugins.runtime.kubernetes.capacity.autoscaling import placeholder_pod
+from ffd.plugins.runtime.kubernetes.client import optional_watch
+from ffd.plugins.runtime.kubernetes.device_kinds import DeviceKind
+from ffd.plugins.runtime.kubernetes.devices.alignment import choose_roots
+from ffd.plugins.runtime.kubernetes.inventory.nodes import pool_node
+from ffd.plugins.runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import attempt_of, opened
 
 pytestmark = pytest.mark.process

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.streams.exec_shell import MARKER_START
-from ffd.plugins._runtime.kubernetes.streams.pod_streams import MarkedStream
+from ffd.plugins.runtime.kubernetes.streams.exec_shell import MARKER_START
+from ffd.plugins.runtime.kubernetes.streams.pod_streams import MarkedStream
 
 TAG = b"ID=7"
 

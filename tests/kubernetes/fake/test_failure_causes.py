@@ -19,10 +19,10 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, 
 from support.kubernetes.pod_failures import CRASHES, STUBBORN, end_of, script
 
 from ffd.core.reports import InventoryReported, LaunchFailed
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.lifecycle import late_starts
-from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.lifecycle import late_starts
+from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
 pytestmark = pytest.mark.process

@@ -14,9 +14,9 @@ from ffd.api.limits import ApiLimits
 from ffd.api.submit.submission_compiler import SubmissionCompiler
 from ffd.core.roles import role_tasks
 from ffd.errors import FfdError
-from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.protocol.shapes import Submission
 
 PLATFORMS = Path(__file__).parents[3] / "config/helm/platforms"

@@ -26,18 +26,18 @@ from support.waiting import eventually_async
 from ffd.core.effects import Launch, Stop, Waiting
 from ffd.core.spec import Gang, GangRole, Resources, Task
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.api_errors import NoQuota
-from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
-from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaLine, QuotaStatus, ResourceQuota, Shortage
-from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
-from ffd.plugins._runtime.kubernetes.gangs.gang_kueue import summarize_status
-from ffd.plugins._runtime.kubernetes.lifecycle import late_starts
-from ffd.plugins._runtime.kubernetes.manifest.inline_files import write_commands
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
-from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins.interfaces import optional
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
+from ffd.plugins.runtime.kubernetes.capacity.autoscaling import placeholder_pod
+from ffd.plugins.runtime.kubernetes.capacity.resource_quota import QuotaLine, QuotaStatus, ResourceQuota, Shortage
+from ffd.plugins.runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes.gangs.gang_kueue import summarize_status
+from ffd.plugins.runtime.kubernetes.lifecycle import late_starts
+from ffd.plugins.runtime.kubernetes.manifest.inline_files import write_commands
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.testing.conformance.runtime import attempt_of, exits_of, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

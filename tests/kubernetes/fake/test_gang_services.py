@@ -14,10 +14,10 @@ from support.kubernetes.outages import Outage
 from support.waiting import eventually_async
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes import pod_client
-from ffd.plugins._runtime.kubernetes.lifecycle import object_repair
-from ffd.plugins._runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.kubernetes import pod_client
+from ffd.plugins.runtime.kubernetes.lifecycle import object_repair
+from ffd.plugins.runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -21,8 +21,8 @@ from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
-from ffd.plugins._runtime.kubernetes.gangs.gang_kueue import summarize_status
+from ffd.plugins.runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes.gangs.gang_kueue import summarize_status
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

@@ -14,8 +14,8 @@ from support.waiting import eventually_async
 from ffd.core.model import Place
 from ffd.core.spec import Volume
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.client import api
-from ffd.plugins._runtime.kubernetes.lifecycle import held_pods, removed_pods, stuck_pods
+from ffd.plugins.runtime.kubernetes.client import api
+from ffd.plugins.runtime.kubernetes.lifecycle import held_pods, removed_pods, stuck_pods
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.anyio, pytest.mark.slow]

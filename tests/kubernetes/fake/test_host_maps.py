@@ -17,8 +17,8 @@ from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.testing.conformance.runtime import Wish, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -137,7 +137,7 @@ async def test_pods_whose_map_has_lost_its_owner_are_created_again(world: Kubern
 @in_cluster
 async def test_a_gang_that_began_without_a_map_continues_without_one(world: KubernetesWorld) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ffd.plugins._runtime.kubernetes.lifecycle.pod_creator.MAX_INLINE_COUNT", SIZE)
+        patch.setattr("ffd.plugins.runtime.kubernetes.lifecycle.pod_creator.MAX_INLINE_COUNT", SIZE)
         await interrupt(world, with_roles(), 5)
     await start_and_compare(world, with_roles(), maps_count=0)
 

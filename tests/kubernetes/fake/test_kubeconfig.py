@@ -26,9 +26,9 @@ from support.scripts import PYTHON
 from support.waiting import eventually_async
 
 from ffd.errors import PluginError, WrongSettings
-from ffd.plugins._runtime.kubernetes.client import credential_plugin, kubeconfig
-from ffd.plugins._runtime.kubernetes.client.api import Api
-from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access, token_expiry_s
+from ffd.plugins.runtime.kubernetes.client import credential_plugin, kubeconfig
+from ffd.plugins.runtime.kubernetes.client.api import Api
+from ffd.plugins.runtime.kubernetes.client.kubeconfig import find_access, token_expiry_s
 
 pytestmark = pytest.mark.process
 

@@ -23,7 +23,7 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import add_backend, fake_world
 
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes.gangs.gang import BACKENDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

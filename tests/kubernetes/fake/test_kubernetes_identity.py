@@ -14,9 +14,9 @@ from support.kubernetes.fake_api import error_response
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster
 
 from ffd.errors import PluginError, Refusal
-from ffd.plugins._runtime.kubernetes import pod_tokens
-from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
-from ffd.plugins._runtime.kubernetes.pod_tokens import PodTokens
+from ffd.plugins.runtime.kubernetes import pod_tokens
+from ffd.plugins.runtime.kubernetes.client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens
 from ffd.testing.conformance.runtime import opened
 
 pytestmark = pytest.mark.safety

@@ -8,7 +8,7 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, final_report
 from support.kubernetes.pod_logs import log_of
 
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.kubernetes.streams.container_log import GAP
+from ffd.plugins.runtime.kubernetes.streams.container_log import GAP
 from ffd.testing.conformance.runtime import Wish, launched_waiting, opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]

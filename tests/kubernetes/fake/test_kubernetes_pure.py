@@ -27,18 +27,18 @@ from ffd.core.model import AttemptId, Use
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
 from ffd.host.config.settings import build, load
-from ffd.plugins._runtime.exit_report import Outputs, parse_outputs
-from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, classify_error
-from ffd.plugins._runtime.kubernetes.client.api import Refused
-from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, quantity
-from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import FfdGangs
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, use_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import key_of, name_of, pod_of, tombstone_pod
-from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._runtime.kubernetes.streams.container_log import GAP, missing_tail, without_timestamps
-from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins.ports import Offer
+from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, classify_error
+from ffd.plugins.runtime.kubernetes.client.api import Refused
+from ffd.plugins.runtime.kubernetes.client.objects import KubeNode, quantity
+from ffd.plugins.runtime.kubernetes.gangs.gang_ffd import FfdGangs
+from ffd.plugins.runtime.kubernetes.inventory.nodes import node_of, use_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import key_of, name_of, pod_of, tombstone_pod
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.streams.container_log import GAP, missing_tail, without_timestamps
+from ffd.plugins.runtime.launch import Unstartable
 
 WITH_DATA = KubernetesSettings(image="python", claims=("data",))
 

@@ -13,9 +13,9 @@ from support.waiting import eventually_async
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
-from ffd.plugins._runtime.kubernetes.client import reflector
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins.runtime.kubernetes.client import reflector
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process

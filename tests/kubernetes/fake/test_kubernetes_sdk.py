@@ -19,10 +19,10 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster
 from support.kubernetes.launches import SETTINGS, command_of, expanded, make_launch
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes import pod_client
-from ffd.plugins._runtime.kubernetes.manifest import sdk_volume
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.kubernetes import pod_client
+from ffd.plugins.runtime.kubernetes.manifest import sdk_volume
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -15,8 +15,8 @@ from ffd.core.effects import Stop
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config.settings import build
-from ffd.plugins._runtime.kubernetes.lifecycle import previous_namespaces
 from ffd.plugins.interfaces import optional
+from ffd.plugins.runtime.kubernetes.lifecycle import previous_namespaces
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process

@@ -8,9 +8,9 @@ from support.kubernetes.kubernetes_world import A, fake_world
 from support.waiting import eventually_async
 
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.streams import pod_streams
 from ffd.plugins.interfaces.task_files import FileRequest
 from ffd.plugins.replica_access import Command
+from ffd.plugins.runtime.kubernetes.streams import pod_streams
 from ffd.testing.conformance.runtime import Wish
 
 pytestmark = [pytest.mark.process, pytest.mark.anyio]

@@ -7,8 +7,8 @@ import pytest
 from support.kubernetes.fake_api import FakeApi
 from support.waiting import eventually_async
 
-from ffd.plugins._runtime.kubernetes.client.api import MAX_LOG_HANDSHAKES, MAX_OTHER_HANDSHAKES, Api
-from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access
+from ffd.plugins.runtime.kubernetes.client.api import MAX_LOG_HANDSHAKES, MAX_OTHER_HANDSHAKES, Api
+from ffd.plugins.runtime.kubernetes.client.kubeconfig import find_access
 
 pytestmark = pytest.mark.process
 

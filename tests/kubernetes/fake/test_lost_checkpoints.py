@@ -21,10 +21,10 @@ from ffd.core import reports as rp
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
-from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
+from ffd.plugins.runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import checkpoint_path
 from ffd.plugins.support.tenant_policy import with_unwatched_checkpoints
 from ffd.testing.builders import from_yaml, nodes, submit
 

@@ -14,7 +14,7 @@ from support.kubernetes.kubernetes_world import DAEMON_HOST, KubernetesWorld, in
 from support.kubernetes.local_container import run_container
 from support.sampling import nvml_stand_in
 
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.ports import free_ports
 
 pytestmark = pytest.mark.process

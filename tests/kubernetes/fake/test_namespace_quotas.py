@@ -11,9 +11,9 @@ from ffd.core.effects import Waiting
 from ffd.core.model import RuntimeQuota
 from ffd.core.reports import NodePoolsReported
 from ffd.core.spec import Gang, Resources
-from ffd.plugins._runtime.kubernetes.capacity import autoscaling
-from ffd.plugins._runtime.kubernetes.capacity.namespace_quotas import free_amounts
-from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaStatus
+from ffd.plugins.runtime.kubernetes.capacity import autoscaling
+from ffd.plugins.runtime.kubernetes.capacity.namespace_quotas import free_amounts
+from ffd.plugins.runtime.kubernetes.capacity.resource_quota import QuotaStatus
 from ffd.testing.conformance.runtime import opened
 
 pytestmark = pytest.mark.process

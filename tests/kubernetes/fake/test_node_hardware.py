@@ -13,11 +13,11 @@ from ffd.core.events import ItemAdmitted
 from ffd.core.model import Node, Use
 from ffd.core.pages import Explain
 from ffd.errors import FfdError
-from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
-from ffd.plugins._runtime.kubernetes.checks.node_report import MAX_GROUPS, node_findings
-from ffd.plugins._runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, sum_uses, use_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.checks.doctor import check_cluster
+from ffd.plugins.runtime.kubernetes.checks.node_report import MAX_GROUPS, node_findings
+from ffd.plugins.runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
+from ffd.plugins.runtime.kubernetes.inventory.nodes import node_of, sum_uses, use_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.builders import from_yaml, gpus, spec, submit, task
 from ffd.testing.cluster import Cluster
 from ffd.views.cluster import node_pages

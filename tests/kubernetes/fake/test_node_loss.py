@@ -7,11 +7,11 @@ import msgspec
 import pytest
 from anyio.lowlevel import checkpoint
 
-from ffd.plugins._runtime.kubernetes.client.health import Health
-from ffd.plugins._runtime.kubernetes.client.objects import KubeNode
-from ffd.plugins._runtime.kubernetes.inventory import node_loss
-from ffd.plugins._runtime.kubernetes.inventory.nodes import Use, node_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.client.health import Health
+from ffd.plugins.runtime.kubernetes.client.objects import KubeNode
+from ffd.plugins.runtime.kubernetes.inventory import node_loss
+from ffd.plugins.runtime.kubernetes.inventory.nodes import Use, node_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 
 class Cluster:

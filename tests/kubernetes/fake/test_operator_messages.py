@@ -4,8 +4,8 @@ import pytest
 
 from ffd.core.pages import NodePage
 from ffd.display import formatting
-from ffd.plugins._runtime.kubernetes.api_errors import as_retryable
-from ffd.plugins._runtime.kubernetes.client.api import Refused
+from ffd.plugins.runtime.kubernetes.api_errors import as_retryable
+from ffd.plugins.runtime.kubernetes.client.api import Refused
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import fake_world
 
 import ffd
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.permission_hint import GUIDE, permission_hint
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.permission_hint import GUIDE, permission_hint
 
 MKDIR = "mkdir: cannot create directory '/workspace': Permission denied"
 

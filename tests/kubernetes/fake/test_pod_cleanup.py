@@ -15,7 +15,7 @@ from support.kubernetes.outages import REQUESTS, Outage, short_delays
 from support.waiting import eventually_async
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.client.api import MAX_CONCURRENT_REQUESTS
+from ffd.plugins.runtime.kubernetes.client.api import MAX_CONCURRENT_REQUESTS
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

@@ -13,12 +13,12 @@ from ffd.core.cluster.node_capacity import could_host
 from ffd.core.model import NOTHING_USED
 from ffd.core.spec import Checkpoint, Resources, Spec, Task, Volume
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, quantity
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of, tombstone_pod
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._runtime.launch import NO_BASH
+from ffd.plugins.runtime.kubernetes.client.objects import KubeNode, quantity
+from ffd.plugins.runtime.kubernetes.inventory.nodes import node_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of, tombstone_pod
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.launch import NO_BASH
 from ffd.plugins.support import tenant_policy
 
 

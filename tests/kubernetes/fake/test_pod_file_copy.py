@@ -17,12 +17,12 @@ from support.kubernetes.kubernetes_world import A, fake_world
 from ffd.core.effects import Launch, Staging
 from ffd.core.spec import Volume
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes import helper_pods
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import persistent_dirs
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._runtime.kubernetes.streams import file_copy, pod_streams
 from ffd.plugins.interfaces.task_files import FileRequest
 from ffd.plugins.replica_access import Command, Output
+from ffd.plugins.runtime.kubernetes import helper_pods
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import persistent_dirs
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.streams import file_copy, pod_streams
 from ffd.testing.conformance.runtime import Wish
 
 pytestmark = pytest.mark.process

@@ -16,8 +16,8 @@ from support.kubernetes.launches import on_this_machine
 from ffd.core.effects import Artifact
 from ffd.core.model import AttemptId
 from ffd.core.spec import Gang
-from ffd.plugins._runtime.exit_report import parse_outputs
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
+from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
 
 pytestmark = pytest.mark.process
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from support.kubernetes.launches import SETTINGS, command_of, make_launch
 
-from ffd._runner.wrapper import fit_outputs
 from ffd.core.effects import Staging
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.runner.wrapper import fit_outputs
 
 CREDENTIALS = {"FFD_ADDRESS": "grpcs://ffd:7443", "FFD_TOKEN": "t"}
 PROGRAMS = ({"argv": ("python3", "a.py")}, {"argv": (), "script": "python3 a.py"}, {"argv": (), "function": "a:f"})

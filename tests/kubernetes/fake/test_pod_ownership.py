@@ -14,7 +14,7 @@ from support.waiting import eventually_async
 from ffd.daemon import bootstrap
 from ffd.errors import WrongSettings, only_error
 from ffd.host.config.settings import build
-from ffd.plugins._runtime.kubernetes.lifecycle.ownership import STORE
+from ffd.plugins.runtime.kubernetes.lifecycle.ownership import STORE
 from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]

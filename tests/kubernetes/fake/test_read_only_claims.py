@@ -4,8 +4,8 @@ import pytest
 from support.kubernetes.launches import make_launch
 
 from ffd.core.spec import Volume
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 
 @pytest.mark.parametrize(

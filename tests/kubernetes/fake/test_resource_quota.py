@@ -18,7 +18,7 @@ from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process

@@ -15,7 +15,7 @@ from support.kubernetes.node_pool import POOL
 from support.waiting import eventually_async
 
 from ffd.client.client import Client
-from ffd.plugins._runtime.kubernetes.capacity.autoscaling import INTERVAL_S, SETTLE_S
+from ffd.plugins.runtime.kubernetes.capacity.autoscaling import INTERVAL_S, SETTLE_S
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

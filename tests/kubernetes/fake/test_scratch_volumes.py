@@ -21,14 +21,14 @@ from ffd.core.packed_env import pack_artifact
 from ffd.core.spec import Resources, Spec
 from ffd.core.workflow.files.path_claims import claims_of
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
-from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_sidecar_share
-from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
-from ffd.plugins._runtime.kubernetes.settings import PodTemplate
-from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
+from ffd.plugins.runtime.kubernetes.manifest import checkpoint_storage
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import with_sidecar_share
+from ffd.plugins.runtime.kubernetes.pod_overlay import overlay_errors
+from ffd.plugins.runtime.kubernetes.settings import PodTemplate
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.support import tenant_policy
 from ffd.plugins.support.local_capabilities import local_capabilities
 

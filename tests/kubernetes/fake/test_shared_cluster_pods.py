@@ -14,14 +14,14 @@ from ffd.core.model import NODE_CAUSES, NOTHING_USED, Node, Use
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import Resources, Task, Volume
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, Pod
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_sidecar_share
-from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
-from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod, outputs_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins.runtime.kubernetes.client.objects import KubeNode, Pod
+from ffd.plugins.runtime.kubernetes.inventory.nodes import node_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import with_sidecar_share
+from ffd.plugins.runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, outputs_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
+from ffd.plugins.runtime.launch import Unstartable
 from ffd.testing.conformance.runtime import opened
 
 pytestmark = pytest.mark.process

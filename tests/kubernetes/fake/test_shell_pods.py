@@ -12,7 +12,7 @@ from ffd.cli.debugging.shell_session import ShellSession
 from ffd.core.effects import Staging
 from ffd.errors import Refusal
 from ffd.host.sdk_files import sdk_files
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
 
 
 def test_the_original_checkpoint_is_mounted_read_only() -> None:
@@ -29,7 +29,7 @@ def test_the_original_checkpoint_is_mounted_read_only() -> None:
         "readOnly"
     )
     assert mounts["/ffd/run"]["subPath"] == "900/run"
-    assert plan["shell"] == shell and "_runner/shell/host.py" in sdk_files()
+    assert plan["shell"] == shell and "runner/shell/host.py" in sdk_files()
 
 
 @pytest.mark.anyio

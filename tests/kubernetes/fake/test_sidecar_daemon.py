@@ -13,7 +13,7 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import DAEMON_HOST, KubernetesWorld, in_cluster
 from support.kubernetes.local_container import run_container
 
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.process]

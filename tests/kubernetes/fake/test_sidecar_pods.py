@@ -17,25 +17,25 @@ from support.kubernetes.pod_logs import log_of
 from support.kubernetes.pod_settings import GIB, request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS
 
-from ffd._runner.sidecar.remainder import format_line
 from ffd.core.spec import Resources, Task
 from ffd.core.spec_rules.item_requests import request_of as item_request
 from ffd.daemon import bootstrap
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.host.config.settings import load
-from ffd.plugins._runtime import log_receiver
-from ffd.plugins._runtime.kubernetes import pod_client
-from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, Pod
-from ffd.plugins._runtime.kubernetes.inventory.nodes import requests_of, use_of
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
-from ffd.plugins._runtime.kubernetes.pod_status import SIDECAR, classify_pod
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._runtime.kubernetes.streams.container_log import GAP
-from ffd.plugins._runtime.lost_output import CUT
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.interfaces.log_batches import LogBatch
+from ffd.plugins.runtime import log_receiver
+from ffd.plugins.runtime.kubernetes import pod_client
+from ffd.plugins.runtime.kubernetes.client.objects import ForeignSpec, Pod
+from ffd.plugins.runtime.kubernetes.inventory.nodes import requests_of, use_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins.runtime.kubernetes.pod_status import SIDECAR, classify_pod
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.kubernetes.streams.container_log import GAP
+from ffd.plugins.runtime.lost_output import CUT
 from ffd.plugins.support import tenant_policy
+from ffd.runner.sidecar.remainder import format_line
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Cluster
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened

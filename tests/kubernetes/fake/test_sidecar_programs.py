@@ -17,22 +17,22 @@ import pytest
 from support.sampling import nvml_stand_in
 from support.waiting import eventually
 
-from ffd._portable.process_tree import all_pids, read_processes
-from ffd._runner.sidecar import remainder
-from ffd._runner.sidecar.shipper import Shipper
-from ffd._runner.sidecar.spool import SpoolReader, SpoolWriter
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._runtime import log_receiver
-from ffd.plugins._runtime.log_receiver import GAP, LogReceiver
 from ffd.plugins.interfaces.log_batches import LogBatch
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime import log_receiver
+from ffd.plugins.runtime.log_receiver import GAP, LogReceiver
+from ffd.portable.process_tree import all_pids, read_processes
+from ffd.runner.sidecar import remainder
+from ffd.runner.sidecar.shipper import Shipper
+from ffd.runner.sidecar.spool import SpoolReader, SpoolWriter
 from ffd.sdk.errors import Superseded
 
 pytestmark = pytest.mark.process
 
 KEY = (AttemptId(1, "train", 0, 1), 0)
-RELAY = "import sys; from ffd._runner.sidecar import relay; relay.RUNTIME_SIGTERM_WAIT_S = %s; relay.main(sys.argv[1:])"
+RELAY = "import sys; from ffd.runner.sidecar import relay; relay.RUNTIME_SIGTERM_WAIT_S = %s; relay.main(sys.argv[1:])"
 
 
 def start_relay(directory: Path, *command: str, sigterm_wait_s: float = 3600, **env: str) -> subprocess.Popen[bytes]:

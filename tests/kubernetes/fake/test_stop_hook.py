@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from support.e2e.grace_scenario import AS_MAIN_PROCESS, LOADER
 
-from ffd._portable.process_tree import POD_STOP_FILE, read_processes
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import START
-from ffd.plugins._runtime.kubernetes.manifest.stop_hook import HOOK_FILES
-from ffd.plugins._runtime.launch import SHELL_WAITS
-from ffd.plugins._runtime.local.stops import descendants
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import START
+from ffd.plugins.runtime.kubernetes.manifest.stop_hook import HOOK_FILES
+from ffd.plugins.runtime.launch import SHELL_WAITS
+from ffd.plugins.runtime.local.stops import descendants
+from ffd.portable.process_tree import POD_STOP_FILE, read_processes
 
 pytestmark = [
     pytest.mark.process,

@@ -22,7 +22,7 @@ from support.waiting import eventually_async
 
 from ffd.core.reports import InventoryReported
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.lifecycle import stuck_pods
+from ffd.plugins.runtime.kubernetes.lifecycle import stuck_pods
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.anyio, pytest.mark.slow]
@@ -39,7 +39,7 @@ EVICTED = {
 }
 IMPATIENT_DAEMON = f"""
 from ffd.cli.main import main
-from ffd.plugins._runtime.kubernetes.lifecycle import stuck_pods
+from ffd.plugins.runtime.kubernetes.lifecycle import stuck_pods
 stuck_pods.MIN_PATIENCE_S = {PATIENCE_MS / 1000}
 main()
 """

@@ -11,9 +11,9 @@ from support.kubernetes.fake_api import error_response
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster
 from support.waiting import eventually_async
 
-from ffd.plugins._runtime import log_receiver
-from ffd.plugins._runtime.kubernetes.replica import Replica
-from ffd.plugins._runtime.kubernetes.streams import silence_check
+from ffd.plugins.runtime import log_receiver
+from ffd.plugins.runtime.kubernetes.replica import Replica
+from ffd.plugins.runtime.kubernetes.streams import silence_check
 from ffd.testing.conformance.runtime import launched_waiting, opened
 
 pytestmark = pytest.mark.process

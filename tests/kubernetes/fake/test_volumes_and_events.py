@@ -16,7 +16,7 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, 
 from support.kubernetes.volumes import ZONE, zonal_volume
 from support.waiting import eventually_async
 
-from ffd.plugins._runtime.kubernetes.inventory.volume_topology import NodeSelector, selects
+from ffd.plugins.runtime.kubernetes.inventory.volume_topology import NodeSelector, selects
 from ffd.testing.conformance.runtime import Wish, opened
 
 pytestmark = pytest.mark.process

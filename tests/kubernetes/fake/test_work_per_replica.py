@@ -16,13 +16,13 @@ from support.kubernetes.device_claims import install, order_on, requests_of
 from support.kubernetes.kubernetes_world import A, fake_world
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.lifecycle.pod_exits import PodExits
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import ROLE
-from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
-from ffd.plugins._runtime.kubernetes.replica import Replica
-from ffd.plugins._runtime.kubernetes.streams import pod_logs
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.lifecycle.pod_exits import PodExits
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import ROLE
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome
+from ffd.plugins.runtime.kubernetes.replica import Replica
+from ffd.plugins.runtime.kubernetes.streams import pod_logs
 from ffd.testing.conformance.runtime import opened
 
 
@@ -32,7 +32,7 @@ def counted_lines(directory: str) -> Iterator[Counter[str]]:
     counts: Counter[str] = Counter()
 
     def trace(frame, event, argument):
-        if f"_runtime/kubernetes/{directory}/" not in frame.f_code.co_filename:
+        if f"runtime/kubernetes/{directory}/" not in frame.f_code.co_filename:
             return None
         counts[frame.f_code.co_filename] += 1
         return trace

@@ -29,9 +29,9 @@ from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.interfaces import optional
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.testing.conformance.runtime import CHECKS, Check, Wish, attempt_of, launched_waiting, opened
 from ffd.testing.polling import next_poll

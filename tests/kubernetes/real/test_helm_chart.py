@@ -27,8 +27,8 @@ from support.kubernetes.helm_chart import (
 
 import ffd
 from ffd.api.server import SERVICES
-from ffd.plugins._runtime.kubernetes.credentials import generate
 from ffd.plugins.auth.tokens import TokenAuth, add_token
+from ffd.plugins.runtime.kubernetes.credentials import generate
 from ffd.plugins.support.tenant_policy import expand_tenant
 
 pytestmark = pytest.mark.server

@@ -11,8 +11,8 @@ import yaml
 from support.kubernetes.helm_chart import EVERYTHING, HEAD_NODES, OWN_CREDENTIALS, HelmError, Release
 
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes import rollout
-from ffd.plugins._runtime.kubernetes.credentials import generate
+from ffd.plugins.runtime.kubernetes import rollout
+from ffd.plugins.runtime.kubernetes.credentials import generate
 
 pytestmark = pytest.mark.server
 

@@ -12,7 +12,7 @@ from support.kubernetes.real_nodes import real_cluster
 from support.waiting import eventually
 
 import ffd
-from ffd.plugins._runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
+from ffd.plugins.runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
 
 pytestmark = [pytest.mark.server, pytest.mark.full]
 

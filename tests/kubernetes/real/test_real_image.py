@@ -14,7 +14,7 @@ from support.kubernetes.control_plane import NotInstalled
 from support.web.installed_pages import FETCH, page_digests
 
 from ffd import __version__
-from ffd.plugins._runtime.kubernetes.manifest.pod_command import SHELL
+from ffd.plugins.runtime.kubernetes.manifest.pod_command import SHELL
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")]
 EXTRAS = "import aiokafka, asyncpg, clickhouse_connect, kubernetes_asyncio, nats, obstore, redis"
@@ -116,7 +116,7 @@ def test_the_portable_python_runs_the_sdk_where_there_is_no_libc(image, tmp_path
     program = """
 import os, socket, ssl, subprocess, sys
 sys.path.insert(0, "/sdk")
-import ffd._runner.wrapper
+import ffd.runner.wrapper
 print(socket.gethostbyname("daemon"), bool(ssl.create_default_context().get_ca_certs()), os.environ["LD_LIBRARY_PATH"])
 subprocess.run([sys.executable, "-c", "print('child')"], check=True)
 """

@@ -16,7 +16,7 @@ from support.kubernetes.real_nodes import real_cluster
 from support.kubernetes.shared_cluster import apply, container, injecting
 
 from ffd.client.client import Client
-from ffd.plugins._runtime.launch import NO_BASH
+from ffd.plugins.runtime.launch import NO_BASH
 from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.full

@@ -25,7 +25,7 @@ from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import GATEWAY, real_cluster
 
 from ffd.client.client import Client
-from ffd.plugins._runtime.launch import NO_BASH
+from ffd.plugins.runtime.launch import NO_BASH
 
 LINES_COUNT, PARTS_COUNT = 60_000, 4
 PART_COUNT = LINES_COUNT // PARTS_COUNT  # Lines per part, enough to trigger a log rotation.

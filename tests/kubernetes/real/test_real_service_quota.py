@@ -14,8 +14,8 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, real_world
 from support.kubernetes.plane_fixtures import kubeconfig, plane
 from support.waiting import eventually
 
-from ffd.plugins._runtime.kubernetes import pod_client
-from ffd.plugins._runtime.kubernetes.client.api import Api
+from ffd.plugins.runtime.kubernetes import pod_client
+from ffd.plugins.runtime.kubernetes.client.api import Api
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 __all__ = ["kubeconfig", "plane"]

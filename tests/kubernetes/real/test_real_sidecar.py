@@ -28,7 +28,7 @@ from support.kubernetes.unchanged_programs import check_unchanged_programs
 from support.waiting import eventually
 
 import ffd
-from ffd.plugins._runtime.launch import NO_BASH
+from ffd.plugins.runtime.launch import NO_BASH
 
 pytestmark = pytest.mark.full
 

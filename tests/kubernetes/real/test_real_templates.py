@@ -16,10 +16,10 @@ from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
 
 import ffd
-from ffd._runner.sidecar.directory_check import WARNINGS
 from ffd.host.config.settings import load
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._runtime.launch import NO_BASH
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.launch import NO_BASH
+from ffd.runner.sidecar.directory_check import WARNINGS
 
 pytestmark = pytest.mark.full
 

@@ -27,8 +27,8 @@ from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.kubernetes.gangs.gang_volcano import ROOT
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import ffd
 from ffd.core.effects import Launch
-from ffd.plugins._runtime.artifact_wrapper import artifact_plan, wrapper_command
-from ffd.plugins._runtime.staging import plan_variables
-from ffd.plugins._runtime.wrapper_report import ParsedArtifacts, parse_artifacts
+from ffd.plugins.runtime.artifact_wrapper import artifact_plan, wrapper_command
+from ffd.plugins.runtime.staging import plan_variables
+from ffd.plugins.runtime.wrapper_report import ParsedArtifacts, parse_artifacts
 from support.conformance.runtime_worlds import A, launch_of
 
 SDK = str(Path(ffd.__file__).parents[1])

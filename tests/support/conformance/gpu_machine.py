@@ -5,7 +5,7 @@ import os
 import pytest
 
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.local.host import hardware
+from ffd.plugins.runtime.local.host import hardware
 
 SLICES = """GPU 0: H100 (UUID: GPU-a)
   MIG 1g.10gb Device 0: (UUID: MIG-a0)

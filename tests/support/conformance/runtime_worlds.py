@@ -11,12 +11,12 @@ import msgspec
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import ReplicaExited
-from ffd.plugins._runtime.local import processes
-from ffd.plugins._runtime.local.runtime import LocalRuntime
-from ffd.plugins._runtime.local.supervisor import LOCK
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins._runtime.virtual.settings import VirtualSettings
 from ffd.plugins.ports import Found
+from ffd.plugins.runtime.local import processes
+from ffd.plugins.runtime.local.runtime import LocalRuntime
+from ffd.plugins.runtime.local.supervisor import LOCK
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
+from ffd.plugins.runtime.virtual.settings import VirtualSettings
 from ffd.plugins.support.simulated_task import Behaviour
 from ffd.testing.conformance.runtime import PATIENCE_S, Wish, attempt_of, opened
 

@@ -14,14 +14,14 @@ from typing import Any
 import pytest
 import yaml
 
-from ffd._runner.kept.files import find_markers
-from ffd._runner.kept.keeper import CheckpointKeeper
-from ffd._runner.kept.links import CheckpointLinks
 from ffd.compiler.source import compile_source
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited
 from ffd.daemon.backend.kept_checkpoints import scan_answer, scan_report
+from ffd.runner.kept.files import find_markers
+from ffd.runner.kept.keeper import CheckpointKeeper
+from ffd.runner.kept.links import CheckpointLinks
 from ffd.testing.builders import submit
 from ffd.testing.cluster import Behaviour, Cluster
 

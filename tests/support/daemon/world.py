@@ -21,9 +21,9 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.running_term import RunningTerm
 from ffd.host.config.settings import DaemonSettings, Limits, Scheduling, Settings
-from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Head, Store
+from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.protocol.shapes import WatchPage
 from ffd.testing.simloop import SimLoop, simulate

@@ -20,14 +20,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from ffd._portable.process_tree import POD_STOP_FILE, read_processes
-from ffd.plugins._runtime import launch
-from ffd.plugins._runtime.kubernetes.manifest import stop_hook as hooks
-from ffd.plugins._runtime.local import stops
+from ffd.plugins.runtime import launch
+from ffd.plugins.runtime.kubernetes.manifest import stop_hook as hooks
+from ffd.plugins.runtime.local import stops
+from ffd.portable.process_tree import POD_STOP_FILE, read_processes
 
 TIMEOUT_S = 60
 ALWAYS_HAS_RELAY = hasattr(hooks, "hook_file")  # since 0.12.0
-RELAY = "import sys; from ffd._runner.sidecar.relay import main; main(sys.argv[1:])"
+RELAY = "import sys; from ffd.runner.sidecar.relay import main; main(sys.argv[1:])"
 FILES = {
     # Like most training programs, this one prints before it has saved.
     "train": "trap 'sleep 0.3; echo saving; echo saved >>events; exit 0' TERM; sh slow & wait",

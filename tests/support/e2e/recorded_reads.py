@@ -8,7 +8,7 @@ from pathlib import Path
 import uv
 
 import ffd
-from ffd.plugins._runtime.recorded_reads import CLOCK_TICK_NS
+from ffd.plugins.runtime.recorded_reads import CLOCK_TICK_NS
 from support.servers.lifecycle import installed, run
 
 

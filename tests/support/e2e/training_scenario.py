@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ffd.core.pages import AttemptPage, PublicEvent
-from ffd.plugins._runtime.local.supervisor import LOCK
+from ffd.plugins.runtime.local.supervisor import LOCK
 from support.e2e.harness import RealDaemon
 
 PROGRAMS = Path(__file__).with_name("training")

@@ -6,8 +6,8 @@ import pytest
 
 from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported
-from ffd.plugins._runtime.local.gpus import watcher as gpu_watcher
-from ffd.plugins._runtime.local.host import hardware
+from ffd.plugins.runtime.local.gpus import watcher as gpu_watcher
+from ffd.plugins.runtime.local.host import hardware
 from support.conformance.gpu_machine import ONE
 from support.conformance.runtime_worlds import launch_of
 from support.gpus.stand_in_machine import StandInMachine

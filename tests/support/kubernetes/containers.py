@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.spec import Volume
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import pod_of
 from support.kubernetes.launches import SETTINGS, command_of, make_launch
 
 WITH_CLAIMS = msgspec.structs.replace(SETTINGS, claims=("data",), checkpoint_claim="ckpt", env={"TEXT": "$TEXT/d"})

@@ -1,7 +1,7 @@
 """Collect the findings of `ffd doctor`."""
 
-from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
 from ffd.plugins.ports import Finding
+from ffd.plugins.runtime.kubernetes.checks.doctor import check_cluster
 from support.kubernetes.kubernetes_world import KubernetesWorld
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from ffd.core.spec import Gang
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.kubernetes import runtime
+from ffd.plugins.runtime.kubernetes import runtime
 from ffd.testing.conformance.runtime import attempt_of, opened
 from support.e2e.harness import RealDaemon
 from support.kubernetes import dra_objects as dra

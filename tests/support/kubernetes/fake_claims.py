@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from ffd.plugins._runtime.kubernetes.claim_cleaner import CLEANER, MOUNT
+from ffd.plugins.runtime.kubernetes.claim_cleaner import CLEANER, MOUNT
 from support.kubernetes.fake_api import merged
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import KubernetesWorld

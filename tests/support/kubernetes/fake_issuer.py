@@ -7,7 +7,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 
-from ffd.plugins._runtime.kubernetes.pod_tokens import KEYS
+from ffd.plugins.runtime.kubernetes.pod_tokens import KEYS
 
 URL = "https://cluster.example"
 KEY = ec.generate_private_key(ec.SECP256R1())

@@ -20,8 +20,8 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ffd._runner.sidecar import remainder
 from ffd.plugins.ports import TASK_AUDIENCE
+from ffd.runner.sidecar import remainder
 
 Json = dict[str, Any]
 STRATEGIC, MERGE = "application/strategic-merge-patch+json", "application/merge-patch+json"

@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import anyio
 
-from ffd._runner.sidecar.shipper import ROUTE
+from ffd.runner.sidecar.shipper import ROUTE
 from support.e2e.harness import RealDaemon
 from support.kubernetes.kubernetes_world import KubernetesWorld
 

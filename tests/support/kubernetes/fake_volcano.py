@@ -5,7 +5,7 @@
 
 from typing import Any
 
-from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import GROUP, GROUP_NAME, ROOT, VERSION
+from ffd.plugins.runtime.kubernetes.gangs.gang_volcano import GROUP, GROUP_NAME, ROOT, VERSION
 from support.kubernetes.fake_api import FakeApi, merged
 
 Json = dict[str, Any]

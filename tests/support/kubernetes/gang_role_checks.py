@@ -12,9 +12,9 @@ from ffd.core.effects import Launch, RoleLaunch, Staging
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
-from ffd.plugins._runtime.kubernetes.client.objects import quantity
-from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT as VOLCANO
-from ffd.plugins._runtime.kubernetes.settings import PodTemplate
+from ffd.plugins.runtime.kubernetes.client.objects import quantity
+from ffd.plugins.runtime.kubernetes.gangs.gang_volcano import ROOT as VOLCANO
+from ffd.plugins.runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import Watched, attempt_of, opened
 from support.kubernetes.kubernetes_world import TEAM, A, KubernetesWorld, with_settings
 from support.kubernetes.kueue_checks import PODS, WORKLOADS, names

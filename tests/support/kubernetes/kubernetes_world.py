@@ -11,11 +11,11 @@ import msgspec
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import key_of, name_of
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Found
+from ffd.plugins.runtime.kubernetes.manifest.pod_spec import key_of, name_of
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of
 from ffd.testing.polling import next_poll
 from support.kubernetes.control_plane import TOKEN, ControlPlane

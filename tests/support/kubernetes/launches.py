@@ -10,11 +10,11 @@ import msgspec
 import ffd
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
-from ffd.plugins._runtime.kubernetes.client.objects import Pod
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import PYTHON, SPOOL
-from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import PYTHON, SPOOL
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 
 A = AttemptId(42, "train_all", 3, 2)
 SETTINGS = KubernetesSettings(image="python", sidecar_image="ffd")

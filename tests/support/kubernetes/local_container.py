@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
-from ffd.plugins._runtime.kubernetes.manifest.sidecar import SPOOL
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import SPOOL
 from support.kubernetes.kubernetes_world import DAEMON_HOST
 
 

@@ -14,7 +14,7 @@ from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.daemon.execution import launcher
 from ffd.host.config.settings import build
-from ffd.plugins._runtime.kubernetes.client import health, optional_watch, reflector
+from ffd.plugins.runtime.kubernetes.client import health, optional_watch, reflector
 from support.kubernetes.fake_api import TOKEN, error_response
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import TASK_ADDRESS, KubernetesWorld

@@ -4,8 +4,8 @@ from typing import Any
 
 from ffd.core.spec import Resources, Spec, Task
 from ffd.host.config.settings import load
-from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.support import tenant_policy
 
 GIB = 1 << 30

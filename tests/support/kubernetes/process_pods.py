@@ -13,9 +13,9 @@ from typing import Any
 
 import anyio
 
-from ffd._portable.process_tree import read_processes
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
-from ffd.plugins._runtime.local.stops import descendants
+from ffd.plugins.runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins.runtime.local.stops import descendants
+from ffd.portable.process_tree import read_processes
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import DAEMON_HOST, KubernetesWorld
 

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 
 from ffd.core.spec import Resources, Task
-from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
 from ffd.plugins.interfaces.log_batches import LogBatch
+from ffd.plugins.runtime.kubernetes.manifest.task_resources import with_defaults
 from ffd.testing.conformance.runtime import Wish, opened
 from support.kubernetes.kubernetes_world import A
 from support.kubernetes.pod_logs import log_of

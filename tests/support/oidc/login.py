@@ -1,7 +1,7 @@
 """Log in through the CLI."""
 
-from ffd._portable.credentials import LoginFile
 from ffd.client.login_flows import LoginFlow
+from ffd.portable.credentials import LoginFile
 from ffd.proto.ffd.v1.login_pb2 import Provider
 from support.oidc.fake_issuer import WRITERS, get
 

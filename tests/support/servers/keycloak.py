@@ -12,7 +12,7 @@ import shutil
 from contextlib import closing, contextmanager
 from urllib.parse import urlencode, urljoin, urlsplit
 
-from ffd._portable import oauth
+from ffd.portable import oauth
 from support.servers.lifecycle import Server, free_ports, installed, responds, run
 
 ARTIFACT = "org.keycloak:keycloak-quarkus-dist:26.7.3:tar.gz"

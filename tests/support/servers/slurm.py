@@ -35,7 +35,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from ffd.plugins._runtime.local.processes import pidfd_open
+from ffd.plugins.runtime.local.processes import pidfd_open
 
 LOGIN = "login"
 NODES = ("n0", "n1", "n2", "n3")

@@ -92,7 +92,7 @@ def waiting_replicas(user):
 
 
 def is_guard(process):
-    return "ffd.plugins._runtime.slurm.guard" in " ".join(process.command) and "srun" not in process.command[0]
+    return "ffd.plugins.runtime.slurm.guard" in " ".join(process.command) and "srun" not in process.command[0]
 
 
 def check_marks(user):

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from ffd.core.effects import BatchWaiting, Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Gang, Resources
-from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
-from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Credentials, Found, StoreIdentity
+from ffd.plugins.runtime.slurm.runtime import SlurmRuntime
+from ffd.plugins.runtime.slurm.settings import SlurmSettings
 from ffd.testing.conformance import runtime as suite
 from ffd.testing.conformance.runtime import CHECKS, PATIENCE_S, Check, Wish
 from ffd.testing.polling import next_poll

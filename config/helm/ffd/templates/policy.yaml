@@ -61,7 +61,7 @@ spec:
   backoffLimit: 0
   ttlSecondsAfterFinished: 600
   template:
-    {{- $command := list "python3" "-m" "ffd.plugins._runtime.kubernetes.rollout" $workloads (print $name "-daemon") }}
+    {{- $command := list "python3" "-m" "ffd.plugins.runtime.kubernetes.rollout" $workloads (print $name "-daemon") }}
     {{- include "ffd.jobPod" (dict "root" . "name" "rollout" "command" $command "account" (print $name "-rollout")) | nindent 4 }}
 ---
 apiVersion: batch/v1

@@ -3,6 +3,6 @@
     ffd run --gpus 1 --sweep lr=1e-3,1e-4 -- python train.py --lr {lr}
 
 `options` parses this into a `Job`, and `workflow` builds an ordinary workflow file from it. `directory` chooses the
-files that the command sees, `ffd._portable.job_quoting` keeps its arguments as typed, and `results` prints the table of
+files that the command sees, `ffd.portable.job_quoting` keeps its arguments as typed, and `results` prints the table of
 *trials*, which are the executions of the command with each combination of the `--sweep` values.
 """

@@ -12,7 +12,6 @@ from collections.abc import Iterable, Mapping
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
-from ffd._portable.job_quoting import PLACEHOLDER
 from ffd.cli.running.one_line.directory import Directory, stored_directory
 from ffd.cli.running.one_line.options import Job, job_of
 from ffd.cli.running.one_line.workflow import ACTIVATION, build_workflow, find_destination, needs_copy
@@ -20,6 +19,7 @@ from ffd.cli.running.repeat import Arguments, RepeatOptions
 from ffd.compiler.source.job_file import JobFile, read_job
 from ffd.core.key_variables import SUBMITTER, is_key
 from ffd.errors import Refusal
+from ffd.portable.job_quoting import PLACEHOLDER
 
 if TYPE_CHECKING:
     from ffd.cli.session import Session

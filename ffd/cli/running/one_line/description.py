@@ -6,9 +6,9 @@ python train.py --lr {lr} # lr=1e-3,1e-4 in ~/mnist
 import os
 from pathlib import Path
 
-from ffd._portable.job_quoting import command_line
 from ffd.cli.running.one_line.options import Job
 from ffd.display import terminal
+from ffd.portable.job_quoting import command_line
 
 COMMAND_COLUMNS = 800
 REMARK_COLUMNS = 100

@@ -23,8 +23,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from ffd._portable.job_quoting import PLACEHOLDER, shell_word
-from ffd._portable.program_files import program_files, read_file
 from ffd.cli.authoring.init import python_field
 from ffd.cli.running.one_line.data_code import CODE_SUFFIXES, find_code, paths_around
 from ffd.cli.running.one_line.env_files import copy_command, env_files
@@ -32,6 +30,8 @@ from ffd.cli.running.one_line.options import Job
 from ffd.compiler.source.job_file import JobFile
 from ffd.core.text import some
 from ffd.errors import Refusal
+from ffd.portable.job_quoting import PLACEHOLDER, shell_word
+from ffd.portable.program_files import program_files, read_file
 from ffd.sdk.snapshots.tree import Tree, home_directory, is_inside, repository_of
 from ffd.sdk.snapshots.upload import select_tree
 
@@ -170,7 +170,7 @@ def _check_not_shared(job: Job, start: str, paths: Collection[str]) -> None:
 def _may_split(job: Job, directory: str, start: str) -> bool:
     """Return whether the entries of a data directory may be linked one by one, so that its code can be copied.
 
-    A file that a trial creates in the directory then stays in its copy while the sweep runs (`_runner.new_data`). So a
+    A file that a trial creates in the directory then stays in its copy while the sweep runs (`runner.new_data`). So a
     directory remains whole if --data names it, or if the command names a new path in it.
     """
     if directory in map(os.path.abspath, job.data):

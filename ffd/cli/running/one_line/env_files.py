@@ -1,12 +1,12 @@
 """Give each *trial* of a local `ffd run --sweep`, which is one item, private copies of the project's `.env*` files.
 
 They may hold keys, so they are in neither the code snapshot nor the workflow. The trial's script copies them instead,
-and lists their checksums for the task wrapper, which removes the unchanged ones (`ffd._runner.script_copies`).
+and lists their checksums for the task wrapper, which removes the unchanged ones (`ffd.runner.script_copies`).
 """
 
 import os
 
-from ffd._portable.job_quoting import shell_word
+from ffd.portable.job_quoting import shell_word
 from ffd.sdk.snapshots.tree import Tree
 
 

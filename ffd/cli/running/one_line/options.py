@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from ffd._portable.job_quoting import PLACEHOLDER
 from ffd.cli.running.one_line.help_sections import write_sections
 from ffd.cli.session import ClientCommand
 from ffd.cli.source import PARAM_NAME, PYTHON_SOURCE, STDIN
@@ -24,6 +23,7 @@ from ffd.core.key_variables import SUBMITTER
 from ffd.core.metric_names import output_name
 from ffd.core.text import did_you_mean
 from ffd.display import terminal
+from ffd.portable.job_quoting import PLACEHOLDER
 
 AFTER_DASHES = "ffd.after_dashes"  # the key in click's `ctx.meta` of the arguments that follow `--`
 WORKFLOW_SUFFIXES = (".yaml", ".yml", ".json")

@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from ffd._portable import job_quoting as quoting
 from ffd.cli.running.one_line.description import describe_job
 from ffd.cli.running.one_line.directory import Directory, check_outputs_differ, plan_directory
 from ffd.cli.running.one_line.options import Job
@@ -28,6 +27,7 @@ from ffd.core.repetitions import MEAN_OVER_LABEL
 from ffd.core.spec import MAXIMIZE_LABEL, MINIMIZE_LABEL
 from ffd.core.workflow.one_line import ONE_LINE_ARTIFACT, ONE_LINE_TASK, SPLIT_DATA_VARIABLE, regex_outputs
 from ffd.display import terminal
+from ffd.portable import job_quoting as quoting
 from ffd.sdk.snapshots.tree import commit_in_place
 
 TASK, ARTIFACT = ONE_LINE_TASK, ONE_LINE_ARTIFACT

@@ -1,4 +1,4 @@
-"""Record the task wrapper's warning that a restart loses the program's progress (`ffd._runner.progress_watch`).
+"""Record the task wrapper's warning that a restart loses the program's progress (`ffd.runner.progress_watch`).
 
 The warning is one of the attempt's warnings while that runs. If the attempt fails or is preempted, it stays with the
 item, so that users still see it after the restart. It is dropped if the attempt succeeds or is cancelled.

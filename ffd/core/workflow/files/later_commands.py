@@ -1,16 +1,16 @@
 """Summarize the commands of a task's downstream tasks, so that its wrapper can tell which files they read.
 
 Each task works in its own copy of the code snapshot, so a later task does not see what this one changes there.
-`ffd._runner.changed_code` uses the summaries to warn of that.
+`ffd.runner.changed_code` uses the summaries to warn of that.
 """
 
 from typing import Final
 
-from ffd._portable.command_words import parse_command
 from ffd.core.spec import Task
 from ffd.core.spec_rules.command_text import command_of
 from ffd.core.spec_rules.task_expressions import outputs_read
 from ffd.core.workflow.dag import Dag
+from ffd.portable.command_words import parse_command
 
 TASKS_COUNT: Final = 8  # Only the nearest tasks count.
 SCANNED_CHARS: Final = 2_000

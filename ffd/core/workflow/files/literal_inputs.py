@@ -12,11 +12,11 @@ import shlex
 
 from msgspec.structs import replace
 
-from ffd._portable.command_words import join_path, parse_command
 from ffd.core.effects import Artifact, Launch
 from ffd.core.spec_rules.task_expressions import has_file_artifacts
 from ffd.core.workflow.files.registered_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.portable.command_words import join_path, parse_command
 
 
 def literal_inputs(live: LiveWorkflow, task: LiveTask, launch: Launch) -> tuple[Artifact, ...]:

@@ -1,6 +1,6 @@
 """Determine what a task needs staged around its program: code and inputs before it, stored artifacts after it.
 
-The runtime passes the result to the task wrapper (`ffd._runner.wrapper`). Tasks that need no staging run without it.
+The runtime passes the result to the task wrapper (`ffd.runner.wrapper`). Tasks that need no staging run without it.
 
 A launch arrives with its inputs, artifacts, metrics and Python environment packed into `env` (see `core.packed_env`).
 `stage` validates their evaluated values and moves them into a `Staging`, whose class describes each field.

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.subworkflow_files import as_text
 from ffd.core.packed_env import pack_python_request, python_request, with_entries, without_entries
 from ffd.core.repeats.source_files import SourceFiles
 from ffd.core.roles import map_roles
@@ -20,6 +19,7 @@ from ffd.core.workflow.one_line import COMMAND_FILENAME, has_no_file
 from ffd.core.workflow.same_work import without_file_versions
 from ffd.daemon.backend.diff.report import Report
 from ffd.daemon.backend.diff.run_facts import RunFacts, resolver_of
+from ffd.portable.subworkflow_files import as_text
 from ffd.views.readable import readable
 
 PYTHON_FIELDS = ("requirements", "project", "extras", "version", "system_packages")  # A repeat adds its lock to these.

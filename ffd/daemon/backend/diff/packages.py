@@ -1,7 +1,7 @@
 """Compare the Python packages of two runs, for `ffd diff`.
 
 `run_diff` calls `differing_locks`, and then `parse_lock` and `compare_locks` for each pair of lock files that differ.
-`ffd._runner.python_env.locking` describes their format.
+`ffd.runner.python_env.locking` describes their format.
 
 Only what gets installed counts. Indexes, mirrors and URLs are neither compared nor shown.
 """
@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from ffd._runner.python_env import pylock
 from ffd.daemon.backend.diff.report import DIGEST_CHARS, Report
 from ffd.daemon.backend.diff.run_facts import RunFacts
+from ffd.runner.python_env import pylock
 
 HEADER = "# ffd: "
 _CONTENT = re.compile(r'\b(?:sha256|commit-id) = "([0-9a-f]+)"')

@@ -12,8 +12,8 @@ from typing import Any, Literal, get_args
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.word_diff import changed_arguments
 from ffd.daemon.backend.diff.text_diff import Patches, clipped, excerpts
+from ffd.portable.word_diff import changed_arguments
 from ffd.protocol.diff_shapes import ComparedRun, Difference, RunDiff, Unknown
 
 Kind = Literal["param", "definition", "file", "package", "image", "input", "variable", "attempts", "gpu"]

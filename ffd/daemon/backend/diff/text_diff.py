@@ -6,7 +6,7 @@
 from collections.abc import Callable, Iterator
 from difflib import SequenceMatcher
 
-from ffd._portable.word_diff import common_start, elide_equal, limited
+from ffd.portable.word_diff import common_start, elide_equal, limited
 
 TEXT_BYTES = 2 << 20  # a larger file is not compared line by line
 CHANGED_LINES_COUNT = 2_000  # from the first changed line to the last; the time to match lines grows quadratically

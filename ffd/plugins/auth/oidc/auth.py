@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import jwt
 import msgspec
 
-from ffd._portable import oauth
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.auth.oidc.claims import (
     LOGIN_HINT,
@@ -36,6 +35,7 @@ from ffd.plugins.auth.oidc.settings import Issuer, OidcSettings
 from ffd.plugins.auth.oidc.token_type import check_token_type
 from ffd.plugins.auth.oidc.userinfo import UserInfo, check_pair
 from ffd.plugins.ports import Auth, Finding, Grant, Principal
+from ffd.portable import oauth
 
 MAX_CACHE_CHARS = 16 << 20  # total length of the cached tokens, groups and claims; the oldest are evicted
 REQUIRED_CLAIMS = ["iss", "aud", "exp"]

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import jwt
 
-from ffd._portable import oauth
 from ffd.errors import FfdError, Unavailable
+from ffd.portable import oauth
 
 # The accepted algorithms by key type and curve. All are asymmetric, so a public key can never serve as an HMAC secret.
 ALGORITHMS_BY_KEY = {

@@ -64,7 +64,7 @@ class Issuer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return (self.audience,) if isinstance(self.audience, str) else self.audience
 
     def __post_init__(self) -> None:
-        from ffd._portable.oauth import is_secure
+        from ffd.portable.oauth import is_secure
 
         if self.groups_max_age_ms == _OMITTED:
             msgspec.structs.force_setattr(self, "groups_max_age_ms", GROUPS_MAX_AGE_MS if self.client_id else 0)

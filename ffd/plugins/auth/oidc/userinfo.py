@@ -17,10 +17,10 @@ from typing import Any
 
 import msgspec
 
-from ffd._portable import oauth
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins.auth.oidc.claims import EMAIL_VERIFIED_CLAIMS, rejected, without_nulls
 from ffd.plugins.auth.oidc.settings import Issuer
+from ffd.portable import oauth
 
 MAX_REQUESTS = 4  # at a time for each issuer, so that a slow provider cannot occupy the daemon's threads
 WAIT_S = 15.0

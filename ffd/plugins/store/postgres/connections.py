@@ -21,12 +21,12 @@ from typing import Any, cast
 
 import asyncpg
 
-from ffd._portable import async_tcp, tcp
 from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
 from ffd.plugins.store.postgres import dsn, errors
 from ffd.plugins.store.postgres.addresses import PinnedLoop, resolve
 from ffd.plugins.store.postgres.dsn import Dsn, Host
 from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.portable import async_tcp, tcp
 
 CONNECT_S = tcp.CONNECT_S  # Time limit for connecting to one host, unless the DSN sets a shorter connect_timeout.
 NEXT_HOST_S = tcp.NEXT_ADDRESS_S

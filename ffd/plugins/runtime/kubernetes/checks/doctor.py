@@ -1,0 +1,327 @@
+"""Read-only Kubernetes checks for `ffd doctor`: connectivity, RBAC permissions, pod admission and node labels."""
+
+import time
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from ffd.core.effects import Waiting
+from ffd.core.model import Node
+from ffd.core.spec import Gang, Resources
+from ffd.errors import FfdError, PluginError
+from ffd.plugins.ports import Finding
+from ffd.plugins.runtime.kubernetes.api_errors import classify_error
+from ffd.plugins.runtime.kubernetes.capacity.autoscaling import placeholder_pod, placeholders_path
+from ffd.plugins.runtime.kubernetes.checks.admission_report import (
+    CPU_LIMIT_HINT,
+    REQUIRED_CPU_LIMIT,
+    admission_findings,
+    sample_pod,
+)
+from ffd.plugins.runtime.kubernetes.checks.devices import DeviceChecks
+from ffd.plugins.runtime.kubernetes.checks.node_report import node_findings
+from ffd.plugins.runtime.kubernetes.client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.client.kubeconfig import find_access, token_expiry_s
+from ffd.plugins.runtime.kubernetes.client.objects import KubeNode, Pod
+from ffd.plugins.runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes.gangs.gang_volcano import MISSING_GROUP, TOO_OLD_HINT, join_group
+from ffd.plugins.runtime.kubernetes.inventory.nodes import pool_node
+from ffd.plugins.runtime.kubernetes.manifest.sidecar import explain_rejection
+from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
+from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant
+
+REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
+NAMESPACE = "ffd"  # The namespace that config/kubernetes creates.
+HINT = "kubectl apply -k config/kubernetes"
+REAPPLY_HINT = "reapply config/kubernetes, and config/kubernetes/tenant for each tenant namespace"
+# The (verb, resource) pairs required in the pods' namespace. A resource may include its API group, as in
+# `workloads.kueue.x-k8s.io`.
+NAMESPACE_PERMISSIONS = (
+    *[(verb, "pods") for verb in ("create", "get", "list", "watch", "patch", "delete")],
+    ("get", "pods/log"), ("create", "services"), ("create", "configmaps"),
+)  # fmt: skip
+CLUSTER_PERMISSIONS = (("list", "nodes"), ("watch", "nodes"))
+# These cluster-wide permissions are optional if all of ffd's pods run in a single namespace.
+OPTIONAL_PERMISSIONS = (("list", "pods"), ("watch", "pods"))
+TOKEN_WARNING_S = 7 * 86_400
+MAX_TENANTS = 200  # Maximum number of tenant namespaces to check.
+
+
+class Version(msgspec.Struct, rename="camel"):
+    git_version: str = ""
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    allowed: bool = False
+
+
+class Review(msgspec.Struct):
+    status: Verdict = Verdict()
+
+
+class NodeList(msgspec.Struct):
+    items: list[KubeNode]
+
+
+async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] = ()) -> list[Finding]:
+    """Run the cluster checks, stopping early if the cluster is unreachable or required permissions are missing.
+
+    `projects` lists the projects known to the daemon, which determine the tenant namespaces to check.
+    """
+    try:
+        access = await find_access(settings.kubeconfig, settings.context)
+    except FfdError as error:
+        return [Finding("cluster", "fail", error.message, error.hint)]
+    api = Api(access)
+    pods = Pods(api, settings, access.namespace)
+    try:
+        version = (await api.call("GET", "/version", Version)).git_version
+        findings = [Finding("cluster", "ok", f"Kubernetes {version} at {access.server}, namespace {pods.rule}")]
+        if (expiry_s := token_expiry_s(access)) is not None:
+            detail = f"the kubeconfig's token expires on {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(expiry_s))}"
+            is_soon = expiry_s - time.time() < TOKEN_WARNING_S
+            hint = "write a new token to the file" if is_soon else ""
+            findings.append(Finding("token", "warn" if is_soon else "ok", detail, hint))
+        namespaces = (pods.namespace,) if pods.namespace else _tenant_namespaces(pods, projects)
+        findings.append(
+            await (
+                _check_permissions(api, settings, *namespaces)
+                if pods.namespace
+                else _check_tenant_permissions(api, settings, namespaces)
+            )
+        )
+        if findings[-1].verdict != "fail":
+            for namespace in namespaces:
+                checks = await BACKENDS[settings.gang_backend].check(api, settings, namespace)
+                findings += [finding for finding in checks if pods.namespace or finding.verdict != "ok"]
+            findings += await _check_pod_admission(api, settings, pods, projects)
+            findings += await _check_details(api, settings, namespaces)
+            findings += await _check_autoscaling(api, settings) if settings.pools else []
+            findings += await _check_tokens(api)
+            findings += await _check_nodes(api, settings, namespaces)
+        return findings
+    except FfdError as error:
+        return [Finding("cluster", "fail", error.message, error.hint)]
+    except Refused as error:
+        return [Finding("cluster", "fail", error.message, HINT)]
+    finally:
+        await api.close()
+
+
+async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: str) -> Finding:
+    backend = BACKENDS[settings.gang_backend]
+    missing = [permission for permission in NAMESPACE_PERMISSIONS if not await _is_allowed(api, *permission, namespace)]
+    missing += [permission for permission in CLUSTER_PERMISSIONS if not await _is_allowed(api, *permission, "")]
+    if missing:
+        namespace_hint = (
+            f" (first set the namespace to {namespace} in kustomization.yaml)" if namespace != NAMESPACE else ""
+        )
+        return Finding(
+            "rights", "fail", f"ffd lacks permission to {_format_permissions(missing)}", HINT + namespace_hint
+        )
+    missing = [permission for permission in backend.rights if not await _is_allowed(api, *permission, namespace)]
+    missing += [permission for permission in backend.cluster_rights if not await _is_allowed(api, *permission, "")]
+    if missing:
+        return Finding(
+            "rights",
+            "fail",
+            f"ffd lacks permission to {_format_permissions(missing)}",
+            f"kubectl apply -k {backend.component}",
+        )
+    missing_optional = [
+        permission for permission in OPTIONAL_PERMISSIONS if not await _is_allowed(api, *permission, "")
+    ]
+    if missing_optional:
+        detail = (
+            f"ffd lacks permission to {_format_permissions(missing_optional)} in all namespaces, "
+            "so it may choose nodes that other workloads have already filled"
+        )
+        return Finding("rights", "warn", detail, HINT)
+    return Finding("rights", "ok", "ffd has all required permissions")
+
+
+def _tenant_namespaces(pods: Pods, projects: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the Kubernetes namespaces to check, one for each project that has no subprojects.
+
+    Parent projects are skipped because they rarely run workflows themselves.
+    """
+    parents = {project.rpartition("/")[0] for project in projects}
+    return tuple(pods.namespace_of(project) for project in projects if project not in parents)[:MAX_TENANTS]
+
+
+async def _check_tenant_permissions(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> Finding:
+    """Check ffd's permissions when each tenant has its own namespace. Warn about missing or inaccessible namespaces."""
+    backend = BACKENDS[settings.gang_backend]
+    cluster_wide = (*CLUSTER_PERMISSIONS, *OPTIONAL_PERMISSIONS, *backend.cluster_rights)
+    missing = [permission for permission in cluster_wide if not await _is_allowed(api, *permission, "")]
+    if missing:
+        return Finding("rights", "fail", f"ffd lacks permission to {_format_permissions(missing)}", HINT)
+    namespaced = (*NAMESPACE_PERMISSIONS, *backend.rights)
+    unusable = [
+        namespace
+        for namespace in namespaces
+        if not all([await _is_allowed(api, *permission, namespace) for permission in namespaced])
+    ]
+    if unusable:
+        detail = f"tasks cannot start in {', '.join(unusable)}: the namespace is missing or ffd lacks permissions in it"
+        return Finding("rights", "warn", detail, "apply config/kubernetes/tenant to set up each namespace")
+    if not namespaces:
+        advice = "start the daemon to also check the tenant namespaces"
+        return Finding("rights", "ok", f"ffd has all required cluster-wide permissions; {advice}")
+    scope = "1 tenant namespace" if len(namespaces) == 1 else f"{len(namespaces)} tenant namespaces"
+    return Finding("rights", "ok", f"ffd has all required permissions in {scope}")
+
+
+async def _check_pod_admission(
+    api: Api, settings: KubernetesSettings, pods: Pods, projects: tuple[str, ...]
+) -> list[Finding]:
+    """Check that the cluster accepts task pods, using a server-side dry run.
+
+    This finds problems that permission checks miss, such as a missing service account or a policy that forbids root.
+    It also shows what admission changes in the pods that it accepts.
+    """
+    targets = {
+        (pods.namespace_of(project), expand_tenant(settings.service_account, project)): project for project in projects
+    }
+    if pods.namespace and TENANT not in settings.service_account:
+        targets = {(pods.namespace, settings.service_account): "default"}
+    findings = []
+    for (namespace, _), project in sorted(targets.items())[:MAX_TENANTS]:
+        pod = sample_pod(settings, project)
+        if settings.gang_backend == "volcano":  # Its webhook ignores the pods of other schedulers.
+            join_group(pod, f"{settings.name}-doctor")
+        try:
+            admitted = await api.call("POST", f"{collection(API, namespace, 'pods')}?dryRun=All", dict[str, Any], pod)
+        except Refused as error:
+            if MISSING_GROUP in error.message:
+                return [Finding("pods", "fail", f"Volcano rejects every task: {error.message}", TOO_OLD_HINT)]
+            # Skip exhausted quotas, which are temporary, and permission errors, which have their own check.
+            if isinstance(classify_error(error), Refused):
+                hint = CPU_LIMIT_HINT if REQUIRED_CPU_LIMIT in error.message else ""
+                reason = explain_rejection(error.message)
+                findings.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {reason}", hint))
+            continue
+        changes = admission_findings(pod["spec"], admitted["spec"], namespace)
+        findings += [finding for finding in changes if len(targets) == 1 or finding.verdict != "ok"]
+    return findings + await _check_overlays(api, settings, pods, tuple(targets.values()))
+
+
+async def _check_overlays(
+    api: Api, settings: KubernetesSettings, pods: Pods, projects: tuple[str, ...]
+) -> list[Finding]:
+    """Send a strict dry run for each `pod` table, because Kubernetes otherwise ignores misspelled fields."""
+    findings = []
+    for name, template in settings.templates.items():
+        for project in (template.tenants or projects)[:1] if template.pod else ():
+            path = f"{collection(API, pods.namespace_of(project), 'pods')}?dryRun=All&fieldValidation=Strict"
+            try:
+                await api.call("POST", path, dict[str, Any], sample_pod(settings, project, name))
+            except Refused as error:
+                if isinstance(classify_error(error), Refused):
+                    detail = f"a pod with the template {name} fails the cluster's checks: {error.message}"
+                    findings.append(Finding("templates", "warn", detail, f"check kubernetes.templates.{name}.pod"))
+    return findings
+
+
+async def _check_details(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> list[Finding]:
+    """Warn about the missing permissions that only make placement or `ffd why` less accurate."""
+    findings = []
+    usable = [namespace for namespace in namespaces if await _is_allowed(api, "create", "pods", namespace)]
+    if denied := [namespace for namespace in usable if not await _is_allowed(api, "watch", "events", namespace)]:
+        detail = (
+            f"ffd lacks permission to watch events in {', '.join(denied)}, so `ffd why` omits mount and network errors"
+        )
+        findings.append(Finding("events", "warn", detail, REAPPLY_HINT))
+    scaled = usable if settings.pools else []
+    if denied := [
+        namespace for namespace in scaled if not await _is_allowed(api, "watch", "resourcequotas", namespace)
+    ]:
+        detail = f"ffd lacks permission to watch resourcequotas in {', '.join(denied)}, so autoscaling ignores them"
+        findings.append(Finding("quotas", "warn", detail, REAPPLY_HINT))
+    has_claims = settings.claims or settings.run_claim or settings.checkpoint_claim
+    if has_claims and not await _is_allowed(api, "watch", "persistentvolumes", ""):
+        detail = "ffd lacks permission to watch persistentvolumes, so it may choose nodes that cannot mount a volume"
+        findings.append(Finding("volumes", "warn", detail, HINT))
+    return findings
+
+
+async def _check_autoscaling(api: Api, settings: KubernetesSettings) -> list[Finding]:
+    """Check that ffd can manage placeholder pods, using a server-side dry run."""
+    hint, namespace = "kubectl apply -k config/kubernetes/autoscaling", settings.placeholder_namespace
+    needed = [(verb, "pods") for verb in ("create", "list", "watch", "delete")]
+    if missing := [permission for permission in needed if not await _is_allowed(api, *permission, namespace)]:
+        detail = f"ffd lacks permission to {_format_permissions(missing)} in {namespace}, so it cannot request nodes"
+        return [Finding("autoscaling", "warn", detail, hint)]
+    pod = placeholder_pod(settings, Waiting(Resources(), Gang(), 1, pool=next(iter(settings.pools))))
+    try:
+        await api.call("POST", f"{placeholders_path(settings)}?dryRun=All", Pod, pod)
+    except Refused as error:
+        return [Finding("autoscaling", "warn", f"ffd cannot request nodes: {error.message}", hint)]
+    sizes = ", ".join(f"{name} (up to {pool.max_nodes_count})" for name, pool in settings.pools.items())
+    return [Finding("autoscaling", "ok", f"ffd can request nodes from the pools {sizes}")]
+
+
+def _format_permissions(permissions: list[tuple[str, str]]) -> str:
+    return ", ".join(f"{verb} {resource}" for verb, resource in permissions)
+
+
+async def _is_allowed(api: Api, verb: str, resource: str, namespace: str) -> bool:
+    kind, _, subresource = resource.partition("/")
+    kind, _, group = kind.partition(".")
+    attributes = {"verb": verb, "group": group, "resource": kind, "subresource": subresource, "namespace": namespace}
+    review = {
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectAccessReview",
+        "spec": {"resourceAttributes": attributes},
+    }
+    return (await api.call("POST", REVIEWS, Review, review)).status.allowed
+
+
+async def _check_tokens(api: Api) -> list[Finding]:
+    try:
+        await PodTokens(api).load()
+    except PluginError as error:
+        return [Finding("pod-tokens", "fail", error.message, error.hint)]
+    return [Finding("pod-tokens", "ok", "ffd can verify pod tokens")]
+
+
+async def _check_nodes(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> list[Finding]:
+    kube_nodes = (await api.call("GET", "/api/v1/nodes", NodeList)).items
+    devices = DeviceChecks(api, settings, partial(_is_allowed, api))
+    nodes = await devices.load(kube_nodes)
+    schedulable = [node for node in nodes if not node.taints and settings.node_selector.items() <= node.labels.items()]
+    if not schedulable and settings.pools:
+        return [Finding("nodes", "ok", "no node accepts task pods until the autoscaler adds one")]
+    if not schedulable:
+        hint = "to use tainted nodes, add their taints to kubernetes.tolerate"
+        hint += ", and check kubernetes.node_selector" if settings.node_selector else ""
+        return [Finding("nodes", "fail", f"0 of {len(nodes)} nodes accept task pods", hint)]
+    gpu_count = sum(node.gpu_count for node in schedulable)
+    findings = [
+        Finding("nodes", "ok", f"{len(schedulable)} of {len(nodes)} nodes accept task pods, with {gpu_count} GPUs")
+    ]
+    findings += await devices.findings(kube_nodes, schedulable, namespaces) + _check_pools(settings, schedulable)
+    return findings + node_findings(schedulable, settings)
+
+
+def _check_pools(settings: KubernetesSettings, nodes: list[Node]) -> list[Finding]:
+    """Warn about a pool whose settings promise more than its nodes offer, because tasks would wait there forever."""
+    findings = []
+    for name, pool in settings.pools.items():
+        declared = pool_node(pool, settings)
+        for node in (node for node in nodes if pool.node_selector.items() <= node.labels.items()):
+            wrong = [key for key, value in pool.labels.items() if node.labels.get(key) != value]
+            if node.cpu_millis < declared.cpu_millis:
+                wrong.append("cpu")
+            if node.memory_bytes < declared.memory_bytes:
+                wrong.append("memory")
+            if node.gpu_count < declared.gpu_count:
+                wrong.append(settings.gpu_resource)
+            if wrong:
+                detail = f"node {node.name} does not match kubernetes.pools.{name} in {', '.join(wrong)}"
+                findings.append(Finding("pools", "warn", detail, f"compare with `kubectl describe node {node.name}`"))
+                break
+    return findings

@@ -1,0 +1,167 @@
+"""Keep the pods of replicas that count as ended but may still run, and close their nodes meanwhile.
+
+`stuck_pods` calls `hold` for a pod that cannot be killed, or whose node is lost. A *closed* node gets no new tasks.
+
+Only a pod's status can show that its processes have gone, so a *held* pod keeps its finalizer. The next daemon
+therefore finds it, and closes its node before it places any task. The hold ends:
+
+* when the kubelet reports the exit, or someone removes the pod;
+* when the node is deleted or has rebooted;
+* when the node is not ready and the pod is in the way. Kubernetes detaches no volume from a pod that exists, and some
+  quotas count it. `removed_pods` then takes over the node's problem.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport
+from ffd.core.row_parts.node_problem import NodeProblem, ProblemKind
+from ffd.plugins.runtime.kubernetes.client.health import Health
+from ffd.plugins.runtime.kubernetes.client.objects import Pod
+from ffd.plugins.runtime.kubernetes.inventory.nodes import Nodes
+from ffd.plugins.runtime.kubernetes.lifecycle.removed_pods import RemovedPod, RemovedPods
+from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins.runtime.kubernetes.replica import Replica
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.stuck import stuck_text
+
+BOOT_ID = "ffd/boot-id"  # The annotation with the node's boot ID at the start of the hold.
+REVIEW_S = 0.5
+QUOTA_LAG_S = 10.0  # The time that Kubernetes gets to return the quota of deleted pods.
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass
+class Hold:
+    """What is known about a held pod's node. Times are monotonic.
+
+    Attributes:
+        changed_at_s: When the hold began, or the node's readiness last changed.
+        refused_at_s: When a quota first refused the replica's retry, or None.
+        blocks_retry: Whether the quota still did so after `QUOTA_LAG_S`.
+    """
+
+    boot_id: str
+    is_node_ready: bool
+    changed_at_s: float
+    refused_at_s: float | None = None
+    blocks_retry: bool = False
+
+
+@dataclass
+class HeldPods:
+    """The held pods. `replicas` returns the replicas that have not ended."""
+
+    nodes: Nodes
+    health: Health
+    settings: KubernetesSettings
+    replicas: Callable[[], Iterator[Replica]]
+    report: Callable[[AnyReport], None]
+    removed: RemovedPods
+    _holds: dict[Replica, Hold] = field(default_factory=dict)
+    _has_holds: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def hold(self, replica: Replica) -> None:
+        """Hold a replica's pod, or update its node's problem if the pod is held already."""
+        node = replica.pod.spec.node_name
+        boot_id = replica.pod.metadata.annotations.get(BOOT_ID) or self.nodes.boot_id(node)
+        self._holds.setdefault(replica, Hold(boot_id, self.nodes.is_ready(node), time.monotonic()))
+        self._has_holds.set()
+        replica.is_held = True
+        kind: ProblemKind = "stuck-replica" if replica.is_stuck else "lost-replica"
+        self.nodes.add_problem(node, NodeProblem(kind, _describe(replica), key=replica.pod.metadata.uid))
+        self._update_health(replica)
+
+    def ready_for_s(self, replica: Replica) -> float:
+        """Return for how long the node of a held pod has been ready."""
+        hold = self._holds[replica]
+        return time.monotonic() - hold.changed_at_s if hold.is_node_ready else 0
+
+    def on_pod(self, replica: Replica, pod: Pod) -> None:
+        replica.pod = pod
+        if replica.is_removed or classify_pod(pod, replica.is_delete_requested).stage == "ended":
+            self._release(replica)
+
+    def on_quota_refusal(self, refused: AttemptId) -> None:
+        """Note that a quota has refused an attempt's pod, perhaps because an earlier attempt's pod is held."""
+        now_s = time.monotonic()
+        for replica, hold in self._holds.items():
+            held = replica.key[0]
+            if (held.workflow, held.task, held.item) == (refused.workflow, refused.task, refused.item):
+                hold.refused_at_s = hold.refused_at_s or now_s
+                hold.blocks_retry = now_s - hold.refused_at_s >= QUOTA_LAG_S
+
+    async def run(self) -> None:
+        while await self._has_holds.wait():
+            await asyncio.sleep(REVIEW_S)
+            self.review()
+
+    def review(self) -> None:
+        """Compare each hold with its node's status. The nodes must have been listed."""
+        for replica, hold in list(self._holds.items()):
+            node = replica.pod.spec.node_name
+            if hold.is_node_ready != self.nodes.is_ready(node):
+                hold.is_node_ready = not hold.is_node_ready
+                hold.changed_at_s = time.monotonic()
+                self._update_health(replica)
+            hold.boot_id = hold.boot_id or self.nodes.boot_id(node)
+            if self.nodes.was_reset(node, hold.boot_id):
+                self._release(replica)
+            elif not hold.is_node_ready and (needed := self._needed_elsewhere(replica, hold)):
+                message = "removing the pod %s to free %s; reboot %s before it returns, because the pod may still run"
+                _log.warning(message, replica.pod.metadata.name, needed, node)
+                self._release(replica)
+                if replica.outcome.has_run:
+                    self.removed.add(node, RemovedPod(replica.pod.metadata.uid, hold.boot_id, replica.is_stuck))
+        if not self._holds:
+            self._has_holds.clear()
+
+    def _needed_elsewhere(self, replica: Replica, hold: Hold) -> str:
+        """Name what the pod of a node that is not ready keeps from other pods, or return ""."""
+        if self.nodes.is_outage():
+            return ""
+        if hold.blocks_retry:
+            return "its quota"
+        exclusive_claims = self.nodes.volumes.exclusive_claims
+        claims = exclusive_claims(replica.pod)
+        if not claims:
+            return ""
+        stays_lost = time.monotonic() - hold.changed_at_s >= self.settings.patience_ms / 1000
+        pending = (other.pod for other in self.replicas() if other.outcome.stage == "waiting")
+        return "its volumes" if stays_lost or any(claims & exclusive_claims(pod) for pod in pending) else ""
+
+    def _release(self, replica: Replica) -> None:
+        """Reopen a replica's node, and have its pod removed."""
+        del self._holds[replica]
+        replica.is_held = False
+        replica.cancel_stop_deadline()
+        self.nodes.remove_problem(replica.pod.spec.node_name, replica.pod.metadata.uid)
+        self.health.clear(replica)
+        if replica.final_report is not None:  # If the attempt has ended, the core answers with `forget`.
+            self.report(replica.final_report)
+
+    def _update_health(self, replica: Replica) -> None:
+        """Degrade the daemon while a stuck pod closes a node that could otherwise run tasks."""
+        if not replica.is_stuck or not self._holds[replica].is_node_ready:
+            self.health.clear(replica)
+            return
+        pod = replica.pod
+        until = "it exits or the node is rebooted" if replica.outcome.has_run else "that ends"
+        problem = f"{_describe(replica)} on {pod.spec.node_name}, which gets no tasks until {until}"
+        _log.warning("the pod %s/%s is stuck: %s", pod.metadata.namespace, pod.metadata.name, problem)
+        self.health.report(replica, problem, "stuck pod")
+
+
+def _describe(replica: Replica) -> str:
+    """Say why a pod is held. A kubelet finishes an image pull before it stops a pod, so the node may be healthy."""
+    rank = replica.key[1]
+    if not replica.is_stuck:
+        return f"rank {rank} of a task that was lost with the node may still be running"
+    if replica.outcome.has_run:
+        return stuck_text(rank)
+    return f"rank {rank} of a stopped task is still pulling its image or being set up"

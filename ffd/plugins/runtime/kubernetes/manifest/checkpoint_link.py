@@ -1,0 +1,61 @@
+"""Link a relative `checkpoint.path` in a pod to $FFD_CHECKPOINT_DIR, which is on the checkpoint claim.
+
+A program that saves to `ckpt/` thus keeps its checkpoints after its pod is deleted.
+
+If the task has the task wrapper, that creates the link (`ffd.portable.checkpoint_dir`). Otherwise a shell does. A
+`command` that needs no shell for anything else gets no link, because its image may have no shell.
+
+`launch.staging` is set if the task has the wrapper. A *private* directory is a working directory that the wrapper fills
+for one replica, for example with a code snapshot.
+"""
+
+import posixpath
+import shlex
+
+import msgspec
+
+from ffd.core.effects import Launch
+from ffd.plugins.runtime.artifact_wrapper import declared_places
+from ffd.portable.checkpoint_dir import SHELLS, can_link, is_inside
+from ffd.portable.shell_files import load_shell
+
+FUNCTIONS = load_shell(__file__, "checkpoint_link.sh")
+
+
+def path_to_link(launch: Launch) -> str:
+    """Return the normalized `checkpoint.path` of a task that uses the managed directory, or "" if it gets no link."""
+    has_shell = bool(launch.script or launch.function or launch.files or declared_places(launch))
+    has_shell = has_shell or (bool(launch.argv) and launch.argv[0] in SHELLS)
+    is_possible = can_link(launch.checkpoint_path, launch.workdir if _is_private(launch) else "")
+    return posixpath.normpath(launch.checkpoint_path) if is_possible and (launch.staging or has_shell) else ""
+
+
+def _is_private(launch: Launch) -> bool:
+    return launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
+
+
+def split_files(launch: Launch, link: str) -> tuple[Launch, dict[str, str]]:
+    """Take the `files` that are written during set-up out of the request, and return both.
+
+    These are the files below the link. In a private directory they are all files, so that the wrapper can tell them
+    from those that the program writes.
+    """
+    is_private = _is_private(launch)
+    below = {
+        name: content
+        for name, content in launch.files.items()
+        if (is_private or (link and is_inside(name, link))) and {"", ".."}.isdisjoint(name.split("/"))
+    }
+    others = {name: content for name, content in launch.files.items() if name not in below}
+    return (msgspec.structs.replace(launch, files=others) if below else launch), below
+
+
+def link_script(launch: Launch, link: str, files: dict[str, str]) -> str:
+    """Return the shell commands that create the link and the `files` below it, unless the wrapper does."""
+    if launch.staging or not link:  # A task with `files` still gets a shell, which also puts the SDK on its PYTHONPATH.
+        return ":\n" if files else ""
+    path = shlex.quote(f"./{link}")
+    lines = ['[ -w . ] || cd "$HOME"'] if files and not launch.workdir else []  # as for the other `files`
+    lines.append(f"link {path}")
+    lines += [f"seed {shlex.quote(f'./{name}')} {shlex.quote(content)} {path}" for name, content in files.items()]
+    return FUNCTIONS + "".join(f"{line}\n" for line in lines)

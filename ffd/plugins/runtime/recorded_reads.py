@@ -1,0 +1,159 @@
+"""Set up the recording of a cached task's reads (`ffd.host.read_recorder`), and collect them when a replica ends.
+
+A cached result is reused only while the files that its task read are unchanged. `recorder_settings` configures the
+recorder before the launch. The recorder logs to `<prefix>.reads`, and `with_reads` adds that log to the exit report.
+Each entry of the log is (kind, path, value). For a read, the value is the file's *version*, which shows a later change.
+"""
+
+import os
+import re
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from string import Template
+
+from msgspec.structs import replace
+
+from ffd.core.effects import Launch
+from ffd.core.model import Reads
+from ffd.core.reports import ReplicaExited
+from ffd.host import read_recorder as recorder
+from ffd.host.file_changes.versions import ListingVersion, decode_listing, encode_version
+from ffd.host.read_recorder import CLOCK_TICK_NS
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
+
+SUFFIX = ".reads"
+PATHS_COUNT = 50  # of each setting, because every process resolves them as it starts
+PATH_CHARS = 300
+WRITES_COUNT = 200  # The last ones are reported, because a program saves its results at its end.
+OWN_NAMES_COUNT = 20  # A listed directory in which the task writes more names is one of its outputs.
+_ESCAPED = re.compile(r"(?![\w./-])[\x00-\x7f]")  # A shell can then read the output of `env` back.
+_TIME_NS = re.compile(r"[1-8][0-9]{18}")
+_STORABLE = re.compile("[^\0\ud800-\udfff]{1,4096}")
+
+
+def recorder_settings(
+    launch: Launch, env: Mapping[str, str], prefix: str, cwd: str, skipped: Sequence[str], is_remote: bool
+) -> str:
+    """Return the value of `recorder.SETTINGS_VARIABLE` for the replica whose files start with `prefix`.
+
+    `skipped` has ffd's own directories. `is_remote` means that the replica may see files that the daemon does not.
+    """
+    recording = launch.recording
+    assert recording is not None
+    scratch = f"{prefix}.work"
+    project = launch.base_dir
+    if launch.staging and launch.staging.is_private:
+        cwd = os.path.join(scratch, launch.workdir)
+        if launch.staging.code:
+            project = scratch if recording.includes_snapshot else ""
+
+    declared = (*launch.artifacts().values(), launch.checkpoint_path, *recording.written)
+    outputs = _absolute(cwd, (Template(path).safe_substitute(env) for path in declared))
+    keyed = _absolute(project, recording.keyed) + _absolute(cwd, launch.staging.inputs if launch.staging else ())
+    # Reads are not recorded for `skipped` paths, for `keyed` ones, which the cache key covers, or for the task's own
+    # `output`. `run_output` has the outputs of the whole run, which may appear later in a listed directory.
+    settings: dict[str, Sequence[str]] = {
+        "log": [prefix + SUFFIX],
+        "started_ns": [str(time.time_ns() - CLOCK_TICK_NS)],
+        "project": [project],
+        "scratch": [scratch],
+        "skipped": skipped,
+        "keyed": keyed,
+        "output": [path for path in outputs if not is_inside(cwd, path)] + _absolute(cwd, launch.files),
+        "run_output": _absolute(launch.base_dir, recording.run_outputs),
+        "ignored_suffix": CODE_SUFFIXES if recording.ignores_code else (),
+        "source_suffix": CODE_SUFFIXES + SETTINGS_SUFFIXES,  # People edit these, whereas tasks write data.
+        "shared": [os.path.dirname(prefix), launch.base_dir] if is_remote else (),  # on the daemon's file systems
+    }
+    return encode_settings({name: values[:PATHS_COUNT] for name, values in settings.items()})
+
+
+def encode_settings(settings: Mapping[str, Sequence[str]]) -> str:
+    """Return the settings of a hook for Python as the value of a variable."""
+    entries = [(name, value) for name, values in settings.items() for value in values if value]
+    return ",".join(f"{name}={_escape(value)}" for name, value in entries if "\0" not in value)
+
+
+def _escape(value: str) -> str:
+    return _ESCAPED.sub(lambda match: f"%{ord(match[0]):02x}", value)
+
+
+def _absolute(directory: str, paths: Iterable[str]) -> list[str]:
+    joined = (os.path.join(directory, path) for path in paths if 0 < len(path) <= PATH_CHARS)
+    return [os.path.normpath(path) for path in joined if os.path.isabs(path)]
+
+
+def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
+    """Add the reads in a replica's log to its exit report, with a warning if some exceeded the recorder's limits."""
+    entries = recorder.parse_log(log)
+    warnings = dict(exited.artifact_warnings)
+    if dropped := [name for kind, name, _ in entries if kind == recorder.DROPPED]:
+        warnings["unrecorded reads"] = (
+            f"the task read too many files to record, so a cache hit can miss an edit of {dropped[0][:PATH_CHARS]!r} "
+            "or a later file; run with --no-cache after such an edit"
+        )
+    written = [(name, value) for kind, name, value in entries if kind == recorder.WRITTEN and _STORABLE.fullmatch(name)]
+    read_first = {name for kind, name, _ in entries if kind == recorder.READ}  # No read is logged after a write.
+    writes = {name: value == recorder.APPENDS or name in read_first for name, value in written[-WRITES_COUNT:]}
+    databases = [name for kind, name, _ in entries if kind == recorder.CONNECTED and _STORABLE.fullmatch(name)]
+    writes = dict.fromkeys(databases[: recorder.DATABASES_COUNT], True) | writes
+    imports = _imports(entries) or None
+    return replace(exited, reads=_versions(entries), writes=writes or None, imports=imports, artifact_warnings=warnings)
+
+
+def _imports(entries: list[tuple[str, str, str]]) -> dict[str, int]:
+    """Return the time of each installed module's first import, or 0 if its entry has none."""
+    imports: dict[str, int] = {}
+    for kind, name, value in entries:
+        if kind == recorder.IMPORTED and _STORABLE.fullmatch(name) and len(imports) < recorder.IMPORTS_COUNT:
+            imports.setdefault(name, int(value) if _TIME_NS.fullmatch(value) else 0)
+    return imports
+
+
+def _versions(entries: list[tuple[str, str, str]]) -> Reads:
+    """Return the first version of each file and directory in a replica's log, except those that the replica wrote."""
+    written = {name for kind, name, _ in entries if kind == recorder.WRITTEN}
+    expected = {name: names for kind, name, names in entries if kind == recorder.EXPECTED}
+    own_names: dict[str, set[str]] = {}
+    for path in written:
+        directory, name = os.path.split(path)
+        own_names.setdefault(directory or ".", set()).add(name)
+
+    reads: Reads = {}
+    for kind, name, version in entries:
+        if len(reads) == recorder.READS_COUNT:
+            break
+        if (
+            kind not in (recorder.READ, recorder.LISTED)
+            or not _STORABLE.fullmatch(name)
+            or _is_below_any(name, written)
+        ):
+            continue
+        if kind == recorder.LISTED:
+            listing = _without_own_names(decode_listing(version), own_names.get(name, set()))
+            if listing is None:
+                continue
+            later_names = expected[name].split("/") if name in expected else []
+            version = encode_version(replace(listing, ignored=(*listing.ignored, *later_names)))
+            name += "/"
+        if _STORABLE.fullmatch(version):
+            reads.setdefault(name, version)
+    return reads
+
+
+def _is_below_any(path: str, roots: set[str]) -> bool:
+    while path and path not in roots:
+        path = path.rpartition("/")[0]
+    return bool(path)
+
+
+def _without_own_names(logged: ListingVersion, own_names: set[str]) -> ListingVersion | None:
+    """Return a directory's version without the names that the task wrote, or None if it cannot be compared."""
+    names = logged.ignored  # In the log, the checksum is followed by all names, if they are few.
+    if not own_names:
+        return replace(logged, ignored=())
+    if not names or len(own_names) > OWN_NAMES_COUNT:
+        return None
+    checksum = recorder.names_version(set(names) - own_names - {""})
+    return replace(logged, checksum=checksum, ignored=tuple(sorted(own_names)))

@@ -1,0 +1,56 @@
+"""The instructions for a replica's artifacts, which `ffd.plugins.runtime.artifact_wrapper` builds."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+
+class Input(TypedDict):
+    """An input artifact. `ffd.core.effects.Artifact` describes the fields."""
+
+    name: str
+    path: str
+    size: int
+    sha256: str
+    is_literal: bool
+    may_be_missing: bool
+
+
+class Directory(TypedDict):
+    """What is needed to move aside an earlier run's files. `ffd.core.effects.ArtifactDirectory` has the details."""
+
+    key: str
+    work: str
+    opening: str
+    mode: str
+    mentions: list[str]
+    versions: str
+
+
+class ArtifactPlan(TypedDict, total=False):
+    volumes: list[str] | None  # the directories that outlive a pod, or None if all directories outlive the task
+    records: str  # without `volumes`, the directory of the records about artifacts; each volume has its own
+    idle_s: float  # the task's idle timeout, or 0
+    lead_rank: int  # the first rank of the gang role that has the artifacts
+    forwards_stop: bool  # signals reach only the artifact wrapper, and not its whole process group
+
+    inputs: list[Input]
+    notes: list[str]  # log lines about the inputs
+    watches_inputs: bool  # whether to report the inputs that change while the program runs
+    rewritten: dict[str, tuple[int, str]]  # for `ffd.get_input`: path -> size and checksum after an upstream change
+
+    uris: dict[str, str]  # the artifacts that are registered without a look at them, by name
+    paths: dict[str, list[str]]  # the others, split at their variables
+    work_digest: str  # a hash of the item's work, to tell whether an earlier run did the same
+    directories: dict[str, Directory]  # by artifact name
+
+    ranks: int  # the number of replicas that must finish before rank 0 registers the artifacts
+    gang_dir: str  # a directory for this attempt alone, which all of its replicas can access, or ""
+    private_root: str  # the parent of the other ranks' private directories, or "" if those end with their replicas
+
+    sharing_group: str  # identifies the items that may fill a directory together
+    shared_names: list[str]  # the artifacts that they may fill
+    items_dir: str  # where the run's items leave their marks, or "" for a directory among the records
+
+    run_dirs: dict[str, list[str]]  # a pattern for other run directories -> the patterns of the names to skip there
+    run_depth: int  # how far $FFD_RUN_DIR is below the run's top directory

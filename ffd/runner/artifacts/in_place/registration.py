@@ -1,0 +1,109 @@
+"""Register a replica's artifacts, with a warning for each that has the files of another attempt or run."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from ffd.portable.checkpoint_dir import is_kept
+from ffd.portable.checksums import Listing, delete_record
+from ffd.portable.report_lines import Artifact, Record
+from ffd.runner.artifacts.earlier_files import EarlierFiles
+from ffd.runner.artifacts.earlier_runs import compare_runs
+from ffd.runner.artifacts.in_place.gang import join_gang
+from ffd.runner.artifacts.in_place.replica import FIRST_READ, ArtifactFault, Replica, is_artifact
+from ffd.runner.artifacts.in_place.shared_directory import SharedDirectory
+from ffd.runner.artifacts.leftovers import OPEN, Leftovers, mark_open
+from ffd.runner.artifacts.missing import nearest_entries
+from ffd.runner.program import log
+
+
+class Registration:
+    """The artifacts at `paths`, by name. Create this before the program starts. In a gang, rank 0 registers them."""
+
+    def __init__(self, replica: Replica, paths: dict[str, str]) -> None:
+        self._replica = replica
+        self._earlier_files = {
+            name: EarlierFiles(replica.records_of(path) or "", path, replica.plan["directories"][name], replica.env)
+            for name, path in paths.items()
+            if name in replica.plan["directories"]
+        }
+        for directory in self._earlier_files.values():
+            directory.open()
+        if replica.rank != 0 and replica.plan["ranks"] > 1:  # Rank 0 may never start.
+            for path in paths.values():
+                mark_open(path, replica.record_of(path) + OPEN, replica.env)
+        self.gang = join_gang(replica, paths)
+        self._artifacts = [_Artifact(replica, name, path) for name, path in paths.items() if replica.rank == 0]
+
+    def finish(self) -> None:
+        """Do this replica's part after its program has succeeded. May raise `ArtifactFault`."""
+        replica = self._replica
+        if replica.rank != 0:
+            if self.gang:
+                self.gang.offer_copies()
+            return
+        if self.gang:
+            self.gang.merge_copies()
+        restored = [name for name, directory in self._earlier_files.items() if directory.close()]
+        for artifact in self._artifacts:
+            # Another rank may write the artifact before rank 0 starts, so a gang cannot tell that it is old.
+            is_untouched = artifact.name in restored or (not self.gang and artifact.is_untouched())
+            replica.report(artifact.register(is_untouched))
+        records: list[Record] = [Artifact(name, None, "", uri) for name, uri in replica.plan["uris"].items()]
+        for artifact in self._artifacts:
+            records += artifact.leftovers.finish(artifact.name)
+        if records:
+            replica.report(records)
+
+
+class _Artifact:
+    """An artifact's path, and what was there before the program started."""
+
+    def __init__(self, replica: Replica, name: str, path: str) -> None:
+        self._replica = replica
+        self.name = name
+        self._path = path
+        self._initial = self._fingerprint()
+        record = replica.record_of(path)
+        delete_record(record + FIRST_READ)  # What is added from now on does not come from a reader.
+        self._shared = SharedDirectory(replica, name, path) if name in replica.plan["shared_names"] else None
+        self.leftovers = Leftovers(
+            path,
+            record + OPEN,
+            replica.env,
+            is_gang=replica.plan["ranks"] > 1,
+            is_stored=False,
+            item_record=self._shared.item_record if self._shared else "",
+        )
+        if self._shared:
+            self._shared.mark_start()
+
+    def is_untouched(self) -> bool:
+        return self._initial is not None and self._initial == self._fingerprint()
+
+    def register(self, is_untouched: bool) -> list[Record]:
+        """Return the artifact's record and its warnings."""
+        replica, name, path = self._replica, self.name, self._path
+        if not is_artifact(path):
+            log(nearest_entries(path))
+            raise ArtifactFault(name, "missing", path)
+        has_company = False
+        warnings: list[Record] = []
+        if self._shared:
+            checksum, warnings = self._shared.finish()
+            has_company = os.path.isdir(path) and self._shared.has_company()
+        else:
+            checksum = replica.measure(name, path, "unsummed")
+        # A resumed attempt may find the artifact finished in its checkpoint directory.
+        is_resumed = replica.env.get("FFD_ATTEMPT", "1") != "1" and self.leftovers.is_checkpoint()
+        is_old = is_untouched and not (has_company or is_resumed or is_kept(path))
+        warnings += compare_runs(
+            name, self.leftovers, replica.plan["work_digest"], checksum.sha256, is_old, has_company
+        )
+        return [Artifact(name, checksum.size, checksum.sha256, path), *warnings]
+
+    def _fingerprint(self) -> str | None:
+        with suppress(OSError):
+            return Listing(self._path).fingerprint()
+        return None

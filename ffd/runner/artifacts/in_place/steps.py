@@ -1,0 +1,113 @@
+"""The work on artifacts before and after a task's program."""
+
+from __future__ import annotations
+
+import os
+
+from ffd.runner.artifacts import ARTIFACT, expand_path
+from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
+from ffd.runner.program import log
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from ffd.runner.artifacts.in_place.plan import ArtifactPlan, Input
+    from ffd.runner.artifacts.in_place.registration import Registration
+
+
+def absolute_path(parts: list[str], env: dict[str, str]) -> str:
+    """Expand an artifact's path, which may be relative to $PWD. Raise KeyError if it needs a variable without value."""
+    path = expand_path(parts, env)
+    return os.path.join(env["PWD"], path.removeprefix("./").rstrip("/") or path)
+
+
+class ArtifactSteps:
+    """One replica's steps. `env` is the program's environment, to which `prepare` adds the artifacts' paths.
+
+    Attributes:
+        registers: Whether the program's files must be complete before `finish`, because they are registered.
+    """
+
+    def __init__(self, plan: ArtifactPlan, env: dict[str, str]) -> None:
+        self._replica = Replica(plan, env)
+        self._plan = plan
+        self._watched: list[Input] = []
+        self._registration: Registration | None = None
+        self._checks_run_dirs = self._replica.rank == 0 and bool(plan["run_dirs"])
+        self.registers = False
+
+    def prepare(self) -> bool:
+        """Verify the inputs, and prepare the artifacts' paths. Return whether the program may start."""
+        plan, replica = self._plan, self._replica
+        try:
+            intact = [each for each in plan["inputs"] if self._verify(each)]
+            for note in plan["notes"]:
+                log(note)
+            paths = {name: self._locate(name, parts) for name, parts in plan["paths"].items()}
+        except ArtifactFault as fault:
+            replica.report_fault(fault)
+            return False
+        has_artifacts = bool(paths or plan["uris"])
+        if plan["watches_inputs"] and (replica.rank == 0 or not has_artifacts):
+            self._watched = [each for each in intact if each["path"] not in paths.values()]
+        if has_artifacts:
+            from ffd.runner.artifacts.in_place.registration import Registration
+
+            replica.env.update((ARTIFACT + name, place) for name, place in (paths | plan["uris"]).items())
+            self._registration = Registration(replica, paths)
+            self.registers = replica.rank == 0 or self._registration.gang is not None
+        return True
+
+    def has_work_left(self) -> bool:
+        """Return whether `finish` has anything to do."""
+        return self.registers or bool(self._watched) or self._checks_run_dirs
+
+    def finish(self) -> bool:
+        """Register the artifacts of a program that has succeeded, and add warnings. Return whether that worked."""
+        try:
+            if self._registration is not None:
+                self._registration.finish()
+        except ArtifactFault as fault:
+            self._replica.report_fault(fault)
+            return False
+        for artifact in self._watched:
+            self._report_change(artifact)
+        if self._checks_run_dirs:
+            from ffd.runner.artifacts.in_place.run_dirs import warn_of_other_run_dirs
+
+            warn_of_other_run_dirs(self._replica)
+        return True
+
+    def _verify(self, artifact: Input) -> bool:
+        """Return whether an input is known to be intact. Raise `ArtifactFault` if it must be, and is not."""
+        name, path, size, sha256 = artifact["name"], artifact["path"], artifact["size"], artifact["sha256"]
+        replica = self._replica
+        if artifact["is_literal"] and not os.path.isfile(path):
+            # Unrelated tasks may write to a directory that a script only mentions.
+            is_watched = self._plan["watches_inputs"] and os.path.isdir(path)
+            return is_watched and replica.is_intact(path, size, sha256, replica.measure(name, path, None))
+        if artifact["may_be_missing"] and not os.path.exists(path):
+            return False
+        replica.verify(name, path, size, sha256)
+        return True
+
+    def _locate(self, name: str, parts: list[str]) -> str:
+        try:
+            path = absolute_path(parts, self._replica.env)
+        except KeyError as error:
+            raise ArtifactFault(name, "unset", f"${error.args[0]}") from None
+        if "\n" in path:
+            raise ArtifactFault(name, "broken", path.partition("\n")[0])
+        if self._replica.records_of(path) is None:
+            raise ArtifactFault(name, "passing", path)
+        return path
+
+    def _report_change(self, artifact: Input) -> None:
+        """Report an input that has changed while the program ran (see `ffd.core.workflow.files.artifact_changes`)."""
+        name, path = artifact["name"], artifact["path"]
+        if not os.path.exists(path):
+            return
+        now = self._replica.measure(name, path, None)
+        if not self._replica.is_intact(path, artifact["size"], artifact["sha256"], now):
+            from ffd.portable.report_lines import UNKNOWN, ChangedInput
+
+            self._replica.report([ChangedInput(name, str(now.size), now.sha256 or UNKNOWN, path)])

@@ -1,0 +1,100 @@
+"""The artifact wrapper, which runs `steps` around the program of a task that has no task wrapper.
+
+It exits as the program did. If nothing is left to do after the program, it becomes the program instead.
+"""
+
+from __future__ import annotations
+
+import os
+
+from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
+from ffd.runner.artifacts.in_place.steps import ArtifactSteps
+from ffd.runner.program import GROUP_SIGNALS, IGNORED_BY_PYTHON, START_HINT, exit_as, log, pop_plan, wait_for_child
+from ffd.runner.sidecar.environment import restore_environment
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import signal
+    from typing import NoReturn
+
+    from ffd.runner.artifacts.in_place.plan import ArtifactPlan
+else:
+    import _signal as signal  # see `ffd.runner.program`
+
+NOT_FOUND, NOT_EXECUTABLE = 127, 126  # a shell's exit codes
+
+
+def main(command: list[str]) -> NoReturn:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    restore_environment()
+    env = dict(os.environ)
+    plan: ArtifactPlan = pop_plan(env)
+    env["PWD"] = _working_directory(env.get("PWD", ""))
+    steps = ArtifactSteps(plan, env)
+    if not steps.prepare():
+        exit_as(1)
+    try:
+        if not steps.has_work_left():
+            for number in IGNORED_BY_PYTHON:
+                signal.signal(number, signal.SIG_DFL)
+            os.execvpe(command[0], command, env)
+        code, was_stopped = _run(command, env, plan["forwards_stop"])
+    except OSError as error:
+        log(f"cannot start {command[0]}: {error.strerror}; {START_HINT}")
+        exit_as(NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE)
+    if steps.registers and was_stopped:
+        exit_as(-signal.SIGTERM)  # Even if the program exited with 0, its artifacts may be incomplete.
+    if code != 0:
+        exit_as(code)
+    if steps.registers:
+        from ffd.runner.processes import wait_for_filters
+
+        wait_for_filters(has_artifacts=True)
+    exit_as(0 if steps.finish() else 1)
+
+
+def check_input(arguments: list[str]) -> NoReturn:
+    """Verify an artifact for `ffd.get_input`, and exit with 1 unless it is intact. See `sdk.results.artifacts`."""
+    import json
+
+    plan, name, size, sha256, path = arguments
+    replica = Replica(json.loads(plan), dict(os.environ))
+    expected = replica.plan["rewritten"].get(path, (int(size), sha256.strip("-")))
+    try:
+        if "://" not in path and replica.records_of(path) is not None:
+            replica.verify(name, path, *expected)
+    except ArtifactFault as fault:
+        replica.report_fault(fault)
+        exit_as(1)
+    exit_as(0)
+
+
+def _working_directory(inherited: str) -> str:
+    """Return the value that a shell would give $PWD: the inherited one if it is right, which keeps symbolic links."""
+    is_right = inherited.startswith("/") and os.path.realpath(inherited) == os.getcwd()
+    return inherited if is_right else os.getcwd()
+
+
+def _run(command: list[str], env: dict[str, str], forwards_signals: bool) -> tuple[int, bool]:
+    """Run the program, and outlast its signals. Return its exit code, and whether it was asked to stop."""
+    received: list[int] = []
+    pid = 0
+
+    def handle(number: int, frame: object) -> None:
+        received.append(number)
+        if forwards_signals and pid:
+            try:  # noqa: SIM105 (contextlib is slow to import)
+                os.kill(pid, number)
+            except ProcessLookupError:  # The program has just been reaped.
+                pass
+
+    for number in (*GROUP_SIGNALS, signal.SIGALRM):
+        signal.signal(number, handle)
+    pid = os.posix_spawnp(command[0], command, env, setsigdef=IGNORED_BY_PYTHON)
+    if signal.SIGTERM in received:  # It may have arrived before the program existed.
+        os.kill(pid, signal.SIGTERM)
+    code = wait_for_child(pid)
+    pid = 0
+    if signal.SIGTERM not in received:  # A pod gets a second one, which must not change the program's result.
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    return code, signal.SIGTERM in received

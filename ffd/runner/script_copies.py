@@ -1,0 +1,42 @@
+"""Find the unchanged files that a one-line job's script has copied into its private directory, to delete them at exit.
+
+The script appends the output of `cksum` for each copy to the file $_FFD_COPIES. Stored workflows rely on that name.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from ffd.runner.file_trees import signature
+from ffd.runner.setup import Setup
+
+VARIABLE = "_FFD_COPIES"
+
+
+def offer_copy_list(setup: Setup) -> None:
+    if setup.plan["code"] and not setup.is_pod:
+        setup.env[VARIABLE] = setup.temporary_path("copies")
+
+
+def add_unchanged_copies(setup: Setup) -> None:
+    """Mark the copies listed in $_FFD_COPIES for deletion, except those that the program has changed.
+
+    An unchanged copy only duplicates its original. It is added to `setup.copies`, the files that the task wrapper
+    removes before it exits.
+    """
+    try:
+        with open(setup.env[VARIABLE], "rb") as file:
+            lines = file.readlines()
+    except (KeyError, OSError):
+        return
+    import subprocess  # Most tasks have no list.
+
+    for line in lines:
+        name = os.fsdecode(line).rstrip("\n").split(" ", 2)[-1]
+        with suppress(OSError, ValueError):
+            path = os.path.abspath(name)
+            if path.startswith(f"{setup.directory}/") and os.path.isfile(path):
+                before = signature(path)
+                if subprocess.run(["cksum", "--", name], capture_output=True, check=False).stdout == line:
+                    setup.copies[path] = before
