@@ -25,7 +25,7 @@ from support.servers.one_object import OneObject
 RELEASE_0_6_0 = "701335bd"
 TARGET_SPEEDUP = 5
 URI = "s3://bucket/weights"
-COPIER = "from ffd.runner.s3.copier import main; main(); print(); print(open('/proc/self/status').read())"
+COPIER = "from ffd.{}.s3.copier import main; main(); print(); print(open('/proc/self/status').read())"
 
 
 def copy(source: Path, server: OneObject, path: Path, *, is_upload: bool) -> tuple[float, int]:
@@ -35,7 +35,8 @@ def copy(source: Path, server: OneObject, path: Path, *, is_upload: bool) -> tup
     request = {"uri": URI, "path": str(path), "artifact": artifact, "is_upload": is_upload}
     request |= {"config": server.config, "retry_s": 10}
     began_s = time.perf_counter()
-    output = subprocess.check_output([sys.executable, "-c", COPIER], input=json.dumps(request), cwd=source, text=True)
+    program = COPIER.format("runner" if source == ROOT else "_runner")
+    output = subprocess.check_output([sys.executable, "-c", program], input=json.dumps(request), cwd=source, text=True)
     elapsed_s = time.perf_counter() - began_s
     result, status = output.split("\n", 1)
     assert "error" not in json.loads(result), result

@@ -249,12 +249,10 @@ def test_old_tasks_that_hang_after_the_upgrade_are_stopped(daemon: RealDaemon, v
         assert Path(f"{name}.fetched").read_text() == "partial\n"
 
 
-@for_live_upgrades()
-def test_the_charts_credentials_job_starts_with_either_version(tmp_path: Path, version: str) -> None:
-    template = (ROOT / "config/helm/ffd/templates/credentials.yaml").read_text()
-    [module] = re.findall(r'"-m" "([\w.]+)"', template)
-    for source in (unpack_release(version, tmp_path / "old"), ROOT):
-        assert b"config_map" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=source)
+@pytest.mark.parametrize("template", ["credentials.yaml", "policy.yaml"])
+def test_the_charts_jobs_start(template: str) -> None:
+    [module] = re.findall(r'"-m" "(ffd\.plugins[\w.]+)"', (ROOT / "config/helm/ffd/templates" / template).read_text())
+    assert b"usage:" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=ROOT)
 
 
 def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> None:

@@ -20,10 +20,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from ffd.plugins.runtime import launch
-from ffd.plugins.runtime.kubernetes.manifest import stop_hook as hooks
-from ffd.plugins.runtime.local import stops
-from ffd.portable.process_tree import POD_STOP_FILE, read_processes
+try:
+    from ffd.plugins.runtime import launch
+    from ffd.plugins.runtime.kubernetes.manifest import stop_hook as hooks
+    from ffd.plugins.runtime.local import stops
+    from ffd.portable.process_tree import POD_STOP_FILE, read_processes
+except ModuleNotFoundError:  # before 0.13.0
+    from ffd._portable.process_tree import POD_STOP_FILE, read_processes
+    from ffd.plugins._runtime import launch
+    from ffd.plugins._runtime.kubernetes.manifest import stop_hook as hooks
+    from ffd.plugins._runtime.local import stops
 
 TIMEOUT_S = 60
 ALWAYS_HAS_RELAY = hasattr(hooks, "hook_file")  # since 0.12.0

@@ -32,14 +32,15 @@ from typing import Any, NoReturn
 
 SET_CHILD_SUBREAPER = 36
 PIDFD_OPEN = 434  # The system call, which some Python builds do not offer.
-TASK_WRAPPER = b"from ffd.runner.wrapper import"
-# Text that occurs in the first arguments of each wrapper, and in those of no program.
+# Text that occurs in the first arguments of each wrapper, and in those of no program. It also matches a running task of
+# 0.12.0, which has the package `ffd._runner` and an artifact wrapper in shell.
+TASK_WRAPPER = b"runner.wrapper import main"
 WRAPPERS = (
     b"/mask_secrets.py",
     TASK_WRAPPER,
-    b"from ffd.runner.launchers",
+    b"runner.launchers.main import main",
     b"from ffd.runner.artifacts",
-    b"FFD_ARTIFACT_%s=",  # the artifact wrapper of a running task of 0.12.0
+    b"FFD_ARTIFACT_%s=",
 )
 WRAPPER_ARGUMENTS_COUNT = 5
 APPTAINER = (b"Apptainer runtime parent", b"Singularity runtime parent")  # This process has erased its variables.

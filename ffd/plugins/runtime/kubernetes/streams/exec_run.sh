@@ -18,9 +18,9 @@ ffd_consider() {
   set -- "$1" ${ffd_stat##*) }
   ffd_age=$((${21} * 4194304 + ${1#/proc/}))
   [ "$ffd_age" -le "${ffd_oldest:-$ffd_age}" ] || return
-  grep -q -e FFD_EXEC_ID -e 'from ffd.runner.wrapper import' -e 'FFD_ARTIFACT_%s=' -e 'PYTHONPATH.*/ffd/sdk' \
-    -e 'from ffd.runner.sidecar' -e 'from ffd.runner.curves' -e 'from ffd.runner.sampling' \
-    -e 'from ffd.runner.artifacts' -e '"launcher": "ray"' "$1/cmdline"
+  # A pod of 0.12.0 has the package `ffd._runner`, and an artifact wrapper in shell.
+  grep -qE -e FFD_EXEC_ID -e 'from ffd\._?runner\.(wrapper import|artifacts|sidecar|curves|sampling)' \
+    -e 'FFD_ARTIFACT_%s=' -e 'PYTHONPATH.*/ffd/sdk' -e '"launcher": "ray"' "$1/cmdline"
   [ $? != 1 ] || ffd_program=$1 ffd_oldest=$ffd_age
 }
 
