@@ -17,12 +17,12 @@ from contextlib import suppress
 from ffd.errors import FfdError
 from ffd.portable.credential_files import has_credentials, is_credential
 from ffd.portable.logs_and_caches import is_log_or_cache
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import Artifact, Doubt, Record, TaskWarning, split_report
 from ffd.runner.artifacts import ARTIFACT
 from ffd.runner.file_trees import signature, signatures
 from ffd.runner.setup import Setup, StagingError
 from ffd.sdk._authoring.returned_files import DIRECTORY_VARIABLE, LIST_VARIABLE
-from ffd.sdk.task_api.lines import notice
 
 LISTED_COUNT = 3
 _INPUTS_DIR, _OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"

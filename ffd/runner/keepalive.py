@@ -18,9 +18,9 @@ from contextlib import contextmanager, suppress
 
 from ffd.errors import FfdError, Unavailable
 from ffd.portable.keepalive import MAX_UNHEARD_MS
+from ffd.portable.notices import notice
 from ffd.runner.daemon_link import DaemonLink
 from ffd.runner.setup import Setup
-from ffd.sdk.task_api.lines import notice
 
 MIN_RESPONSE_S = 2.0
 TOLERATED_FAILURES_COUNT = 1  # A redirect to a new leader is a failure too.

@@ -28,9 +28,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import Doubt, Record
 from ffd.runner.setup import Setup
-from ffd.sdk.task_api.lines import notice
 
 FILES_COUNT = 10_000  # for each replica
 LISTED_COUNT = 3

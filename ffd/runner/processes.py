@@ -19,8 +19,8 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import ProcessStat, all_pids
-from ffd.runner.program import log
 
 WAIT_S, FINISH_WAIT_S, POLL_S = 2, 30, 0.05
 INPUTS = (63, 62, 0)  # the descriptors that a filter reads; one that Bash has only just forked still uses 63 or 62
@@ -49,7 +49,7 @@ def wait_for_filters(has_artifacts: bool) -> None:
             break
         time.sleep(POLL_S)
     if has_artifacts and read:
-        log(GAVE_UP)
+        notice(GAVE_UP)
 
 
 def may_hold_output() -> bool:

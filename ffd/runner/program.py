@@ -41,13 +41,6 @@ def pop_plan(env: dict[str, str]) -> Any:
     return make_scanner(options)("".join(parts), 0)[0]
 
 
-def log(message: str) -> None:
-    """Write a line to the task's log. Few tasks need one, so the SDK is imported only now."""
-    from ffd.sdk.task_api.lines import notice
-
-    notice(message)
-
-
 def wait_for_child(pid: int) -> int:
     """Wait for the child process `pid`, and return its exit code, which is -N after the signal N.
 

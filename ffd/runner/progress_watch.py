@@ -24,6 +24,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.notices import notice
 from ffd.runner.checkpoint_loss import (
     INTERVAL_S,
     NAME_CHARS,
@@ -31,7 +32,6 @@ from ffd.runner.checkpoint_loss import (
     lost_directory_warning,
     modification_times,
 )
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.runner.setup import Setup

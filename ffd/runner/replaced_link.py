@@ -18,9 +18,9 @@ import os
 from itertools import islice
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import Doubt, Record
 from ffd.runner.setup import Setup
-from ffd.sdk.task_api.lines import notice
 
 FILES_COUNT = 10_000  # Further files of the checkpoint directory are not checked.
 

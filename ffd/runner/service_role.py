@@ -22,13 +22,13 @@ from itertools import count
 from typing import Protocol, TypedDict
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import POD_STOP_FILE, ProgramProcesses
 from ffd.runner.processes import children_by_parent
 from ffd.runner.service_probe import FIRST_PAUSE_S, MAX_PAUSE_S, probe
 from ffd.runner.service_restarts import Restart, RestartReporter
 from ffd.runner.service_watch import Watch, Watched
 from ffd.runner.setup import Setup, StagingError
-from ffd.sdk.task_api.lines import notice
 
 PHASE_REPEAT_S = 30.0  # A new leader does not know the phase.
 FIRST_BACKOFF_S, MAX_BACKOFF_S = 0.5, 8.0  # before a restart

@@ -23,9 +23,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ffd.errors import FfdError, Unavailable
+from ffd.portable.notices import notice
 from ffd.runner.daemon_link import DaemonLink
 from ffd.runner.service_probe import FIRST_PAUSE_S, MAX_PAUSE_S, PROBE_TIMEOUT_S, probe
-from ffd.sdk.task_api.lines import notice
 
 PROBES_PER_PERIOD = 4
 MAX_INTERVAL_S = 10.0  # between the probes of a healthy server

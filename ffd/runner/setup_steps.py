@@ -16,12 +16,12 @@ from functools import partial
 from ffd.errors import Refusal
 from ffd.portable.buckets import BUCKET_SCHEMES, split_uri
 from ffd.portable.checkpoint_dir import CheckpointLink, is_inside
+from ffd.portable.notices import notice
 from ffd.portable.work_queue import INPUTS_VARIABLE, MAX_INPUT_CHARS, MAX_INPUTS_COUNT
 from ffd.runner.file_trees import merge, signature, signatures
 from ffd.runner.script_copies import offer_copy_list
 from ffd.runner.setup import Setup, StagingError, failing_as
 from ffd.sdk.snapshots.import_path import snapshot_entries
-from ffd.sdk.task_api.lines import notice
 
 _ACCESS_CHECK_S = 2  # how long the check of the credentials waits for a server that does not answer
 

@@ -34,6 +34,7 @@ from ffd.portable import report_lines
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.masker import mask_outputs, secret_values
 from ffd.portable.non_finite import with_nulls
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import ProgramProcesses
 from ffd.portable.report_lines import (
     FAILURE_PREFIX,
@@ -55,7 +56,6 @@ from ffd.runner.replaced_link import follow_moved_link, save_replacement
 from ffd.runner.script_copies import add_unchanged_copies
 from ffd.runner.setup import Plan, Setup, StagingError, failing_as
 from ffd.runner.setup_steps import STEPS
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.runner.artifacts.in_place.steps import ArtifactSteps

@@ -27,13 +27,13 @@ from ffd.portable import contexts
 from ffd.portable.addresses import FORMS, split_address
 from ffd.portable.contexts import check_token, resolve
 from ffd.portable.credentials import TokenSource
+from ffd.portable.notices import notice
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.http.http1 import BadResponse, Event, Http, Response
 from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited, delay_after
 from ffd.sdk.retry import delays_s, within
 from ffd.sdk.target import Target
-from ffd.sdk.task_api.lines import notice
 from ffd.sdk.thread import LoopThread, wait_for_result
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ import html
 from collections.abc import Mapping
 from typing import Any
 
-from ffd.sdk.task_api.lines import clean
+from ffd.portable.notices import clean
 
 SHOWN_COUNT = 100  # maximum number of rows displayed; the list itself is not truncated
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.portable.non_finite import with_nulls
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 from ffd.sdk.task_api.masking import mask_names, mask_output
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower

@@ -12,8 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ffd.errors import Refusal
+from ffd.portable.notices import clean
 from ffd.sdk.task_api.files import MAX_OUTPUT_FILE_BYTES, OutputFile
-from ffd.sdk.task_api.lines import MAX_LINE_CHARS, clean, format_line
+from ffd.sdk.task_api.lines import MAX_LINE_CHARS, format_line
 from ffd.sdk.values import MAX_METRICS_COUNT, MAX_VALUE_BYTES, check_progress, encode
 
 json_values = st.recursive(

@@ -44,9 +44,8 @@ LIBRARY_DIR = re.compile(r".*/((site|dist)-packages|lib(64)?/python3\.\d+t?)/")
 SIGURG_BIT = 1 << (signal.SIGURG - 1)
 TGKILL = {"x86_64": 234, "aarch64": 131, "riscv64": 131, "ppc64le": 250, "s390x": 241}  # System call numbers.
 RANK_VARIABLES = ("RANK", "OMPI_COMM_WORLD_RANK", "PMI_RANK")
-_FFD_SCRIPT = re.compile(
-    r"-(\0|$)|.*\bffd[./](plugins|sdk|_?runner|_?portable)\b", re.DOTALL
-)  # The arguments after `-I -S`.
+# The arguments after `-I -S`. The packages of 0.12.0 have an underscore.
+_FFD_SCRIPT = re.compile(r"-(\0|$)|.*\bffd[./](plugins|sdk|_?runner|_?portable)\b", re.DOTALL)
 # The command lines of the helpers of `launcher: ray`, and of Ray's system processes. Its tasks and actors are shown.
 _RAY_SYSTEM = re.compile(
     r"def end_with_launcher|^ray::(Dashboard|RuntimeEnv)Agent|/ray/core/src/|/ray/[\w/]*monitor\.py"

@@ -34,9 +34,9 @@ from typing import TYPE_CHECKING
 
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.checksums import delete_record, read_record, write_record
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import UNKNOWN
 from ffd.runner.file_trees import merge, stat_time
-from ffd.runner.program import log
 
 if TYPE_CHECKING:
     from ffd.runner.artifacts.in_place.plan import Directory
@@ -179,7 +179,7 @@ class EarlierFiles:
         with suppress(OSError), open(f"{self._earlier}/.gitignore", "x") as file:
             file.write("*\n")
         aside = mkdtemp(prefix=f"{run}-", dir=self._earlier)
-        log(f"moved the files that {run} wrote in {self._path} to {aside}; delete them when you no longer need them")
+        notice(f"moved the files that {run} wrote in {self._path} to {aside}; delete them when you no longer need them")
         for tree in trees:
             with suppress(OSError):
                 list(merge(f"{self._parent}/{tree}", os.path.normpath(f"{aside}/{tree}")))
@@ -193,7 +193,7 @@ class EarlierFiles:
         for directory, _, _ in os.walk(aside, topdown=False):
             with suppress(OSError):
                 os.rmdir(directory)
-        log(f"the task wrote nothing in {self._real}, so the earlier files were put back")
+        notice(f"the task wrote nothing in {self._real}, so the earlier files were put back")
 
     def _read(self, suffix: str) -> tuple[list[str], list[str]]:
         """Return the words of a record's first line, and its other lines."""

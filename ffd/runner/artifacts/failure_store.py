@@ -27,11 +27,11 @@ from typing import TYPE_CHECKING, NoReturn
 
 from ffd.errors import FfdError
 from ffd.portable import report_lines
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import ProgramProcesses
 from ffd.portable.report_lines import Record
 from ffd.runner.replaced_link import follow_moved_link
 from ffd.runner.setup import Setup, StagingError, failing_as
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.runner.artifacts.store import Artifact

@@ -21,13 +21,13 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.runner.artifacts import room
 from ffd.runner.artifacts.gang_store import Assembly, Layout, ReplicaCopy, Share, receive, send
 from ffd.runner.artifacts.gang_tree import Listing, NeedsFiles
 from ffd.runner.artifacts.room import link_rule
 from ffd.sdk.blob_store.parallel import start
 from ffd.sdk.blob_store.transfer import Stored, in_parallel
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.runner.artifacts.store import Artifact

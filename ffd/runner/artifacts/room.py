@@ -23,6 +23,7 @@ from functools import partial
 
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import CheckpointLink, is_inside
+from ffd.portable.notices import notice
 from ffd.portable.outside_links import may_follow
 from ffd.portable.report_lines import Record, TaskWarning
 from ffd.runner.setup import Setup
@@ -30,7 +31,6 @@ from ffd.sdk.blob_store import chunking, transfer
 from ffd.sdk.blob_store.chunking import Span
 from ffd.sdk.blob_store.manifest import Entry
 from ffd.sdk.blob_store.transfer import Stored
-from ffd.sdk.task_api.lines import notice
 
 BUSY_POLL_S = 1.0
 ENTRY_BYTES = 32  # in a manifest, besides the entry's path

@@ -20,10 +20,10 @@ from collections.abc import Sequence
 
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.notices import notice
 from ffd.runner.artifacts.room import copy_source
 from ffd.runner.setup import Setup
 from ffd.sdk.http.blocking_retries import NEEDS_REPAIR
-from ffd.sdk.task_api.lines import notice
 
 MAX_WAIT_S = 24 * 3600.0
 POLL_S = 15.0

@@ -32,6 +32,7 @@ from typing import NamedTuple
 
 from ffd.portable import report_lines
 from ffd.portable.checkpoint_dir import is_inside, is_kept
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import OldArtifact, Record, TaskWarning
 from ffd.runner.artifacts import ARTIFACT, expand_path, gang_exchange, room
 from ffd.runner.artifacts.earlier_files import EarlierFiles
@@ -46,7 +47,6 @@ from ffd.runner.setup import Setup, StagingError, failing_as
 from ffd.sdk._authoring.returned_files import collect_returned, send_returned
 from ffd.sdk.blob_store.manifest import DIRECTORY, Entry
 from ffd.sdk.blob_store.transfer import Stored, chunks_of, download, scan_tree, upload_entries, uri_of
-from ffd.sdk.task_api.lines import notice
 
 _CHANGES = ".changes"  # ends the name of the part that has a replica's `InitialFiles.changes`
 _FAILED, _FAILURE_CHARS = "failed ", 380  # starts the text that a replica sends if it has no digest to send

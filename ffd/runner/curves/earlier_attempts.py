@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import os
 
+from ffd.portable.notices import notice
 from ffd.runner.daemon_link import DaemonLink
-from ffd.sdk.task_api.lines import notice
 
 
 def earlier_extremes(has_checkpoint: bool, name: str, first_step: int | None) -> list[float]:

@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from ffd.errors import FfdError
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 from ffd.sdk.task_api.masking import mask_names
 
 MAX_METRICS_COUNT = 512  # more than a daemon keeps by default

@@ -25,6 +25,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import Metric, Record, TaskWarning
 from ffd.runner.curves.event_directory import Places
 from ffd.runner.curves.last_values import UNKNOWN
@@ -41,7 +42,6 @@ from ffd.runner.curves.reader import (
     main,
 )
 from ffd.runner.processes import WAIT_S, may_hold_output
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.runner.setup import Setup

@@ -17,10 +17,10 @@ from collections.abc import Callable
 from typing import Any
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.sdk.errors import Superseded
 from ffd.sdk.reporting.points import BATCH_NAMES_COUNT, PointBuffer
 from ffd.sdk.reporting.report_schedule import Pace, ReportSchedule
-from ffd.sdk.task_api.lines import notice
 
 # The reader's process number. It is above every local rank, so that the program's own metrics take precedence.
 PROCESS = 1 << 20

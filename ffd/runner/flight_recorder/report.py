@@ -14,10 +14,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.runner.daemon_link import DaemonLink
 from ffd.runner.flight_recorder.dumps import MISSING, RECORDER_OFF, UNKNOWN, Job, RankState
 from ffd.runner.setup import Setup
-from ffd.sdk.task_api.lines import notice
 
 PREFIX_VARIABLES = ("TORCH_FR_DUMP_TEMP_FILE", "TORCH_NCCL_DEBUG_INFO_TEMP_FILE")  # The first that is set applies.
 OLD_PREFIX = "/tmp/nccl_trace_rank_"  # the default before PyTorch 2.7

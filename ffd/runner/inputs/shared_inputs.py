@@ -16,10 +16,10 @@ from typing import TypedDict
 
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.notices import notice
 from ffd.runner.inputs.input_store import Entry, InputStore
 from ffd.runner.inputs.private_tree import PrivateTree, remove_abandoned
 from ffd.runner.setup import Setup, StagingError, failing_as
-from ffd.sdk.task_api.lines import notice
 
 MAX_SHARED_COUNT = 200  # further inputs of a replica are copied, because each lock takes a file descriptor
 MAX_LINKED_COUNT = 50_000  # files and directories of one input; on NFS, linking more would take minutes

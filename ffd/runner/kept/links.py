@@ -21,6 +21,7 @@ import shutil
 from contextlib import suppress
 from typing import NamedTuple
 
+from ffd.portable.notices import notice
 from ffd.runner.kept.files import (
     Contents,
     Marker,
@@ -31,7 +32,6 @@ from ffd.runner.kept.files import (
     link_tree,
     with_contents,
 )
-from ffd.sdk.task_api.lines import notice
 
 DELETED = ".deleted"  # the suffix of links that are being deleted
 UNSETTLED = ".unsettled"  # the suffix of links to a checkpoint that may not be complete

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.runner.daemon_link import DaemonLink
 from ffd.runner.kept.files import find_markers
 from ffd.runner.kept.keeper import CheckpointKeeper
 from ffd.runner.kept.links import MAX_PAUSE_S, MIN_PAUSE_S, CheckpointLinks
 from ffd.runner.kept.root import choose_root
 from ffd.runner.setup import Setup, StagingError
-from ffd.sdk.task_api.lines import notice
 
 PAUSE_PER_SCAN_TIME = 20  # keeps the load on a slow file system low
 POLL_S = 5.0  # how often the daemon is asked which checkpoints it no longer needs

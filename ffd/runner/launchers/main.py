@@ -27,6 +27,7 @@ from contextlib import closing, suppress
 from typing import Any, NoReturn
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import POLL_S, ProgramProcesses
 from ffd.portable.report_lines import Failure
 from ffd.runner.daemon_link import DaemonLink
@@ -38,7 +39,6 @@ from ffd.runner.launchers.replica import LauncherError, Replica, first_of, forev
 from ffd.runner.program import GROUP_SIGNALS, exit_as
 from ffd.runner.sidecar.environment import restore_environment
 from ffd.runner.wrapper import MESSAGE_CHARS, append_records
-from ffd.sdk.task_api.lines import notice
 
 LAUNCHERS: dict[str, type[Mpi | Ray]] = {"mpi": Mpi, "ray": Ray}
 # After losing a worker, the leader waits this long for ffd to stop it. The attempt then fails with the worker's own

@@ -27,6 +27,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from itertools import count
 from typing import Any
 
+from ffd.portable.notices import notice
 from ffd.portable.process_tree import POLL_S, ProcessStat, all_pids, read_processes, without_data_loaders
 from ffd.runner.launchers.options import MPI_DEFAULTS
 from ffd.runner.launchers.rendezvous import MAX_MESSAGE_BYTES, Connection, Message
@@ -43,7 +44,6 @@ from ffd.runner.launchers.replica import (
     start_process,
 )
 from ffd.sdk.reporting.local_rank import MPI_RANK_VARIABLES
-from ffd.sdk.task_api.lines import notice
 
 AGENT = """import json, socket, sys
 path, host, *words = sys.argv[1:]

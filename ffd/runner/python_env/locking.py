@@ -36,6 +36,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.runner.python_env import pylock
 from ffd.runner.python_env.build_inputs import RECORD_FILE, RUNS_FILE, BuildInputs, current
 from ffd.runner.python_env.install import add_pip_commands, install, install_requirements, without_login
@@ -55,7 +56,6 @@ from ffd.runner.python_env.system_packages import (
 )
 from ffd.runner.python_env.uv_runner import Uv
 from ffd.runner.python_env.uv_settings import build_paths
-from ffd.sdk.task_api.lines import notice
 
 HEADER = "# ffd: "
 _PIN = re.compile(r"([\w.-]+)==([^\s;]+)")

@@ -14,9 +14,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.runner.python_env.requirements_files import upwards
 from ffd.runner.python_env.uv_runner import Uv
-from ffd.sdk.task_api.lines import notice
 
 _SETTING = re.compile(rb"""((?<![\w-])required-version["']?\s*=\s*)("[^"\n]+"|'[^'\n]+')""")
 _MISMATCH = re.compile(r"Required uv version `([^`]+)` does not match the running version `([^`]+)`")

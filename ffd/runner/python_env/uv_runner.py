@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 
 from ffd.errors import Refusal
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 
 MIN_VERSION = (0, 13)  # an older uv in an image is not used
 PYPI = "--index-url https://pypi.org/simple"

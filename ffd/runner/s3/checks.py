@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.portable.buckets import AZURE, error_reason, is_wrong_region, split_uri
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 
 TAG = "ffd-artifact"  # the name of the objects' metadata field
 # The error codes that no upload with the same keys can avoid. `AccessDenied` may only concern listing.

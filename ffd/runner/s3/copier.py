@@ -29,10 +29,10 @@ from urllib.parse import urlsplit
 
 from ffd.errors import Refusal
 from ffd.portable.buckets import AMAZON, Service, error_reason, is_wrong_region, split_uri
+from ffd.portable.notices import notice
 from ffd.portable.outside_links import may_follow
 from ffd.runner.s3.checks import Expected, check_access, directory_checksum, download_artifact, file_checksum, tag_name
 from ffd.runner.s3.ranges import BUFFER_BYTES, RangeDownload, can_split
-from ffd.sdk.task_api.lines import notice
 
 PARALLEL_COUNT = 8  # objects in flight, or parts of one uploaded file
 PART_BYTES, MAX_PARTS_COUNT = 8 << 20, 10_000  # S3 allows at most 10,000 parts for an object

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from ffd.portable.checkpoint_dir import INCOMING, REPLACING, CheckpointLink, is_inside
 from ffd.portable.credential_files import has_credentials, is_credential
+from ffd.portable.notices import notice
 from ffd.runner.shell import FILES
-from ffd.sdk.task_api.lines import notice
 
 POD_ENVS = ".envs"  # ffd's Python environments in a pod's home
 

@@ -22,12 +22,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from ffd.portable.notices import notice
 from ffd.runner.shell import ENDED, TAKEN_OVER
 from ffd.runner.shell.activity import Activity, foreground_job
 from ffd.runner.shell.files import collect_changes, find_changes
 from ffd.runner.shell.frames import EXIT, HELLO, KEYS, OUTPUT, READ_BYTES, SIZE, SOCKET, frame, take_frames
 from ffd.runner.shell.scrollback import KEPT_BYTES, Scrollback
-from ffd.sdk.task_api.lines import notice
 
 SAMPLE_S = 10.0  # the longest time between two looks at the task's activity
 FAREWELL_S = 2.0  # how long a viewer has to read its last output

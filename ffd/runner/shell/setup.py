@@ -20,11 +20,11 @@ from typing import Any
 
 from ffd.portable.background_jobs import with_checked_waits
 from ffd.portable.checkpoint_dir import CheckpointLink, is_inside
+from ffd.portable.notices import notice
 from ffd.runner.setup import Setup, failing_as
 from ffd.runner.shell import COMMAND, TASK_COMMAND
 from ffd.runner.shell.files import copy_checkpoint
 from ffd.sdk.blob_store.transfer import download, parse_uri
-from ffd.sdk.task_api.lines import notice
 
 START = (
     "import sys; sys.path.append(sys.argv.pop(1)); "

@@ -8,10 +8,10 @@ from __future__ import annotations
 import json
 import os
 
+from ffd.portable.notices import notice
 from ffd.runner.artifacts import ARTIFACT
 from ffd.runner.artifacts.missing import missing_artifact_text
 from ffd.sdk.task_api.files import OutputFile
-from ffd.sdk.task_api.lines import notice
 
 
 def check_results(directory: str) -> int:

@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ffd.errors import FfdError, why_unreachable
+from ffd.portable.notices import notice
 from ffd.runner.sampling.handover import SampleReader
 from ffd.runner.sidecar import remainder
 from ffd.runner.sidecar.spool import SpoolReader
@@ -37,7 +38,6 @@ from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.sdk.http.problems import error_of, parse_problem, parse_success
 from ffd.sdk.http.retry_after import delay_after
 from ffd.sdk.target import Target
-from ffd.sdk.task_api.lines import notice
 
 ROUTE = "/api/v1/task/log"
 RECEIPT_FIELDS = ("offset", "wait_ms", "quiet_ms", "max_bytes")

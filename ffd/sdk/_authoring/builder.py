@@ -32,6 +32,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
+from ffd.portable.notices import notice
 from ffd.portable.task_fields import merge_fields
 from ffd.sdk._authoring.assumptions import user_frame
 from ffd.sdk._authoring.imported_text import remember_modules
@@ -54,7 +55,6 @@ from ffd.sdk._authoring.placeholders import (
     refuse_pickled,
     value_of,
 )
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.typed_calls import TypedCall

@@ -14,9 +14,9 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import Any
 
+from ffd.portable.notices import notice
 from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._authoring.project_imports import import_directory, imported_modules
-from ffd.sdk.task_api.lines import notice
 
 _RELATIVE_IMPORT = re.compile(rb"^\s*(?:lazy\s+)?from\s+\.", re.MULTILINE)
 

@@ -24,10 +24,10 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.notices import notice
 from ffd.portable.outside_links import may_follow
 from ffd.sdk.context import read_env
 from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk.blob_store.client import BlobClient

@@ -19,9 +19,9 @@ from importlib.util import cache_from_source
 from types import CodeType
 from typing import Any
 
+from ffd.portable.notices import notice
 from ffd.sdk._authoring.imported_text import is_user_module
 from ffd.sdk._authoring.project_imports import imported_modules
-from ffd.sdk.task_api.lines import notice
 
 MARGIN_S = 2.0  # the coarsest resolution of file times
 

@@ -17,10 +17,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ffd.errors import FfdError
+from ffd.portable.notices import notice
 from ffd.sdk._authoring.pickled import PICKLED
 from ffd.sdk.context import read_env
 from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES, is_first_process
-from ffd.sdk.task_api.lines import notice
 
 MAX_LIST_ELEMENTS = 1_000  # An expression cannot loop over a longer list.
 GANG_HINT = "return one directory as ffd.File, which merges the files of all ranks"

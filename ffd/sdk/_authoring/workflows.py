@@ -23,6 +23,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
+from ffd.portable.notices import notice
 from ffd.portable.task_fields import PYTHON_LABEL
 from ffd.sdk._authoring.assumptions import Assumptions, assumptions, text_readers
 from ffd.sdk._authoring.builder import (
@@ -42,7 +43,6 @@ from ffd.sdk._authoring.builder import (
 from ffd.sdk._authoring.imported_text import project_root, remember_modules, text_mismatch
 from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, ListOf, Step, Value, formatted, plain
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.workflow_results import Results

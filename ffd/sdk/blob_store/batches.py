@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 from ffd.errors import Refusal, why_unreachable
+from ffd.portable.notices import notice
 from ffd.sdk.blob_store.chunking import changed_error
 from ffd.sdk.blob_store.manifest import MAX_BLOB_BYTES
 from ffd.sdk.blob_store.parallel import map_in_order, read_ahead
 from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.sdk.retry import delays_s
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk.blob_store.client import BlobClient

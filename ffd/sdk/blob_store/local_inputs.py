@@ -22,13 +22,13 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.sdk._authoring.local_paths import LOCAL_SCHEME, file_params, is_local_path, unconditional_inputs
 from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.blob_store.input_tree import scan_input
 from ffd.sdk.blob_store.transfer import Stored, file_errors, upload_entries, uri_of
 from ffd.sdk.results.artifact_download import ProgressBar
 from ffd.sdk.snapshots.tree import size_text
-from ffd.sdk.task_api.lines import notice
 
 MAX_LOCAL_INPUTS = 10_000  # as many stored artifacts as a workflow may name
 _MARKED = re.compile(rf'(?<!\\)"{LOCAL_SCHEME}(?:[^"\\]|\\.)*"')  # a *marked* path: a JSON string such as "ffd-local:a"

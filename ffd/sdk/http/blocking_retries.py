@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ffd.errors import Refusal, Unavailable
+from ffd.portable.notices import notice
 from ffd.sdk.http.retry_after import delay_after
 from ffd.sdk.retry import delays_s
 from ffd.sdk.target import Target
-from ffd.sdk.task_api.lines import notice
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from ffd.portable.keepalive import WAITING_NOTICE
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 
 
 @contextmanager

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.sdk.calls import Calls
 from ffd.sdk.table import Table
-from ffd.sdk.task_api.lines import notice
 
 COLUMNS = ("index", "name", "step", "value", "at_ms")
 

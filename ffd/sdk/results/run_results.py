@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from ffd.errors import Refusal
-from ffd.sdk.task_api.lines import clean
+from ffd.portable.notices import clean
 
 Fetch = Callable[[Mapping[str, Any], str], Awaitable[str]]  # downloads an artifact to a path, and returns that path
 

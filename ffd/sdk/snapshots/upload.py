@@ -17,6 +17,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.sdk.snapshots.archive import ARCHIVE_BYTES, PENDING, ArchiveTooLarge, pack
 from ffd.sdk.snapshots.tree import (
     Tree,
@@ -28,7 +29,6 @@ from ffd.sdk.snapshots.tree import (
     too_large_error,
 )
 from ffd.sdk.snapshots.tree_warnings import checkout_warnings
-from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk.blob_store.client import BlobClient

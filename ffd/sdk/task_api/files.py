@@ -18,7 +18,7 @@ import os
 from contextlib import suppress
 
 from ffd.errors import Refusal
-from ffd.sdk.task_api.lines import notice
+from ffd.portable.notices import notice
 from ffd.sdk.values import MAX_VALUE_BYTES
 
 MAX_OUTPUT_FILE_BYTES = 1 << 20

@@ -1,4 +1,4 @@
-"""Format the log lines of `ffd.log`, and print the SDK's own warnings.
+"""Format the log lines of `ffd.log`.
 
 A log line has the form `LEVEL message key=value`, with control characters escaped and the task token masked.
 """
@@ -6,9 +6,9 @@ A log line has the form `LEVEL message key=value`, with control characters escap
 from __future__ import annotations
 
 import json
-import sys
 
 from ffd.errors import Refusal
+from ffd.portable.notices import clean
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
 OTHER_NAMES = {"WARN": "WARNING", "FATAL": "CRITICAL"}  # the same level aliases as in `logging`
@@ -32,26 +32,6 @@ def format_line(level: str, message: str, fields: dict[str, object], secret: str
     return (
         line if len(line) <= MAX_LINE_CHARS else line[: MAX_LINE_CHARS - len(_TRUNCATION_MARKER)] + _TRUNCATION_MARKER
     )
-
-
-def clean(text: str) -> str:
-    """Escape non-printable characters, such as line breaks and terminal control codes."""
-    if text.isprintable():
-        return text
-    return "".join(ch if ch.isprintable() else _escape(ch) for ch in text)
-
-
-def notice(message: str) -> None:
-    """Print a one-line message from the SDK to stderr. Ignore write errors, so a closed stderr cannot fail the task."""
-    try:
-        sys.stderr.write(f"ffd: {clean(message)}\n")
-        sys.stderr.flush()
-    except (OSError, ValueError, AttributeError):
-        return
-
-
-def _escape(ch: str) -> str:
-    return ch.encode("unicode_escape").decode("ascii")
 
 
 def _format_value(value: object) -> str:

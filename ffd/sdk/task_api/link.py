@@ -10,13 +10,13 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 from ffd.errors import Unavailable
+from ffd.portable.notices import notice
 from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv, content_of
 from ffd.sdk.errors import Superseded
 from ffd.sdk.http.retry_after import delay_after
 from ffd.sdk.reporting.report_schedule import Pace
 from ffd.sdk.retry import Clock, delays_s
-from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.session import Inputs, importing
 from ffd.sdk.task_api.stop import StopNotice
 from ffd.sdk.values import Progress

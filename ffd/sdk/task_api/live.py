@@ -54,6 +54,7 @@ from typing import Any, TypeVar
 
 from ffd.errors import Refusal, Unavailable
 from ffd.portable.keepalive import WAITING_NOTICE
+from ffd.portable.notices import notice
 from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.errors import NotYet, Superseded
@@ -63,7 +64,6 @@ from ffd.sdk.reporting.points import PointBuffer
 from ffd.sdk.reporting.report_schedule import ReportSchedule
 from ffd.sdk.retry import RESPONSE_S, Clock, SystemClock, delays_s, within
 from ffd.sdk.task_api.files import OutputFile, PendingCheckpoint
-from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.link import TRY_TIMEOUT_S, Link, Wire
 from ffd.sdk.task_api.session import Inputs
 from ffd.sdk.task_api.stop import StopNotice

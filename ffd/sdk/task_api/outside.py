@@ -13,10 +13,10 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from ffd.errors import Refusal
+from ffd.portable.notices import notice
 from ffd.portable.work_queue import TakenValue
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.task_api.files import OutputFile
-from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.session import Inputs
 from ffd.sdk.task_api.stop import StopNotice
 from ffd.sdk.values import Progress

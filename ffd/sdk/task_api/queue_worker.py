@@ -25,6 +25,7 @@ from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from ffd.errors import FfdError, Refusal
+from ffd.portable.notices import notice
 from ffd.portable.work_queue import (
     INPUTS_VARIABLE,
     MAX_LABEL_CHARS,
@@ -35,7 +36,6 @@ from ffd.portable.work_queue import (
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.reporting.lead_role import require_lead_role
 from ffd.sdk.reporting.local_rank import is_first_process
-from ffd.sdk.task_api.lines import notice
 from ffd.sdk.task_api.masking import mask_for_display
 from ffd.sdk.task_api.session import Session
 

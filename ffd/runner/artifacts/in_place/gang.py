@@ -17,10 +17,10 @@ import time
 from contextlib import suppress
 
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import TaskWarning
 from ffd.runner.artifacts.in_place.replica import ArtifactFault, Progress, Replica, is_artifact
 from ffd.runner.file_trees import merge, signatures
-from ffd.runner.program import log
 
 POLL_S = 0.05
 UNSEEN_RANK_S = 300  # Rank 0 then gives up on a replica without marks, because nodes may not share the directory.
@@ -54,7 +54,7 @@ class Gang:
                 if self._is_private(path):
                     self._offer(path, f"{self._offers}/{self._replica.rank}/{name}")
             except OSError as error:
-                log(f"cannot pass {path} on to rank 0: {error}")
+                notice(f"cannot pass {path} on to rank 0: {error}")
                 raise ArtifactFault(name, "unsummed", path) from None
         with suppress(FileNotFoundError):  # Rank 0 has given up on this replica.
             open(f"{self._marks}/{self._replica.rank}.done", "wb").close()
@@ -73,10 +73,10 @@ class Gang:
                 with Progress(name, self._replica.plan["idle_s"]):
                     conflicts = [(rank, file) for rank in ranks for file in self._merge(name, path, rank)]
             except OSError as error:
-                log(f"cannot merge the replicas' copies of {path}: {error}")
+                notice(f"cannot merge the replicas' copies of {path}: {error}")
                 raise ArtifactFault(name, "unsummed", path) from None
             for rank, file in conflicts:
-                log(f"artifact {name} lacks the different file of rank {rank}: {file}")
+                notice(f"artifact {name} lacks the different file of rank {rank}: {file}")
             for rank, file in conflicts[:1]:
                 self._replica.report([TaskWarning(name, "unmerged", file.partition("\n")[0], str(rank))])
         for directory in (self._marks, self._offers):

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from ffd.portable.checkpoint_dir import is_kept
 from ffd.portable.checksums import Listing, delete_record
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import Artifact, Record
 from ffd.runner.artifacts.earlier_files import EarlierFiles
 from ffd.runner.artifacts.earlier_runs import compare_runs
@@ -15,7 +16,6 @@ from ffd.runner.artifacts.in_place.replica import FIRST_READ, ArtifactFault, Rep
 from ffd.runner.artifacts.in_place.shared_directory import SharedDirectory
 from ffd.runner.artifacts.leftovers import OPEN, Leftovers, mark_open
 from ffd.runner.artifacts.missing import nearest_entries
-from ffd.runner.program import log
 
 
 class Registration:
@@ -86,7 +86,7 @@ class _Artifact:
         """Return the artifact's record and its warnings."""
         replica, name, path = self._replica, self.name, self._path
         if not is_artifact(path):
-            log(nearest_entries(path))
+            notice(nearest_entries(path))
             raise ArtifactFault(name, "missing", path)
         has_company = False
         warnings: list[Record] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from ffd.portable.checksums import Checksum, Listing, read_record, record_path, write_record
-from ffd.runner.program import log
+from ffd.portable.notices import notice
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -65,13 +65,13 @@ class Replica:
             if checksum := listing.recorded_checksum(records):
                 return checksum
             if size >= ANNOUNCED_BYTES:
-                log(f"computing the checksum of artifact {name} ({size} bytes)")
+                notice(f"computing the checksum of artifact {name} ({size} bytes)")
             with Progress(name, self.plan["idle_s"]):
                 return listing.read_checksum(records)
         except OSError as error:
             if error_code is None:
                 return Checksum(size, "", [])
-            log(f"cannot read {error.filename or path}: {error.strerror}")
+            notice(f"cannot read {error.filename or path}: {error.strerror}")
             raise ArtifactFault(name, error_code, path) from None
 
     def verify(self, name: str, path: str, size: int, sha256: str) -> None:
@@ -82,7 +82,7 @@ class Replica:
         if not self.is_intact(path, size, sha256, now):
             raise ArtifactFault(name, "changed", path)
         if sha256 and not now.matches(sha256):
-            log(f"files were added to the input artifact {path} after another task started to read it")
+            notice(f"files were added to the input artifact {path} after another task started to read it")
 
     def is_intact(self, path: str, size: int, sha256: str, now: Checksum) -> bool:
         """Return whether an input, whose checksum is `now`, has the expected content.
@@ -121,4 +121,4 @@ class Progress:
 
     def _repeat(self) -> None:
         while not self._done.wait(max(self._idle_s / 3, 1)):
-            log(f"still computing the checksum of artifact {self._name}")
+            notice(f"still computing the checksum of artifact {self._name}")

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
+from ffd.portable.notices import notice
 from ffd.portable.report_lines import RUN_DIR_WARNING, TaskWarning
 from ffd.runner.artifacts.in_place.replica import Replica
-from ffd.runner.program import log
 
 PATH_CHARS = 100
 
@@ -38,7 +38,7 @@ def warn_of_other_run_dirs(replica: Replica) -> None:
     if size < float(env.get("FFD_OUTPUT_BYTES", "inf")):
         replica.report([warning])
     else:
-        log(RUN_DIR_WARNING.format(path=path))
+        notice(RUN_DIR_WARNING.format(path=path))
 
 
 def _files_below(directory: str, skipped: list[str]) -> Iterator[str]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
+from ffd.portable.notices import notice
 from ffd.runner.artifacts import ARTIFACT, expand_path
 from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
-from ffd.runner.program import log
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class ArtifactSteps:
         try:
             intact = [each for each in plan["inputs"] if self._verify(each)]
             for note in plan["notes"]:
-                log(note)
+                notice(note)
             paths = {name: self._locate(name, parts) for name, parts in plan["paths"].items()}
         except ArtifactFault as fault:
             replica.report_fault(fault)

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import os
 
+from ffd.portable.notices import notice
 from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
 from ffd.runner.artifacts.in_place.steps import ArtifactSteps
-from ffd.runner.program import GROUP_SIGNALS, IGNORED_BY_PYTHON, START_HINT, exit_as, log, pop_plan, wait_for_child
+from ffd.runner.program import GROUP_SIGNALS, IGNORED_BY_PYTHON, START_HINT, exit_as, pop_plan, wait_for_child
 from ffd.runner.sidecar.environment import restore_environment
 
 TYPE_CHECKING = False
@@ -40,7 +41,7 @@ def main(command: list[str]) -> NoReturn:
             os.execvpe(command[0], command, env)
         code, was_stopped = _run(command, env, plan["forwards_stop"])
     except OSError as error:
-        log(f"cannot start {command[0]}: {error.strerror}; {START_HINT}")
+        notice(f"cannot start {command[0]}: {error.strerror}; {START_HINT}")
         exit_as(NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE)
     if steps.registers and was_stopped:
         exit_as(-signal.SIGTERM)  # Even if the program exited with 0, its artifacts may be incomplete.
