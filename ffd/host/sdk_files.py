@@ -40,7 +40,7 @@ PRECOMPILED = re.compile(
     r"|runner/artifacts/(failure_store|earlier_\w+|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
     r"|portable/(checksums|logs_and_caches|notices)"
     r"|runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
-    r"|sdk/(call|context|errors|pinning|retry|target|task|values|task_api/(files|lines|masking|session|stop))"
+    r"|sdk/(call|context|errors|pinning|retry|signatures|target|task|values|task_api/(files|lines|masking|session|stop))"
     r"|sdk/(blob_store/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"
     r"|sdk/(snapshots/(archive|import_path)|results/(artifacts|stored_input))"
 )

@@ -30,6 +30,15 @@ def test_unknown_plugin_name_suggests_a_close_match() -> None:
     assert caught.value.hint == "did you mean sqlite?" and caught.value.field == "daemon.store"
 
 
+def test_plugin_may_have_annotations_that_only_a_type_checker_knows(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Typed:
+        def __init__(self, state_dir: OnlyForTypeCheckers) -> None:  # noqa: F821
+            self.state_dir = state_dir
+
+    monkeypatch.setattr(registry, "find", lambda kind, name: Typed)
+    assert registry.make("store", "typed", {"state_dir": Path("/x")}).state_dir == Path("/x")
+
+
 def test_plugin_receives_only_the_arguments_it_declares(monkeypatch: pytest.MonkeyPatch) -> None:
     class Picky:
         def __init__(self, state_dir: Path, *, color: str = "red") -> None:

@@ -55,6 +55,7 @@ from ffd.sdk._authoring.placeholders import (
     refuse_pickled,
     value_of,
 )
+from ffd.sdk.signatures import signature_of
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.typed_calls import TypedCall
@@ -291,7 +292,7 @@ class TaskFunction(Generic[P, R]):
         return task._add((), per_item, fan_out)
 
     def _for_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> TaskFunction[P, R]:
-        return self._for_arguments([*zip(inspect.signature(self._function).parameters, args), *kwargs.items()])
+        return self._for_arguments([*zip(signature_of(self._function).parameters, args), *kwargs.items()])
 
     def _for_arguments(self, arguments: list[tuple[str, Any]]) -> TaskFunction[P, R]:
         """Return this task, typed only if an argument or a result needs conversion, as that changes its cache key."""
@@ -335,7 +336,7 @@ class TaskFunction(Generic[P, R]):
             target += ".with_parts"
         hints = hints_of(function)
         fields = merge_fields(_plain_fields(self._fields, own_name), _plain_fields(fan_out, own_name))
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         try:
             signature.bind(*args, **kwargs)
         except TypeError as error:

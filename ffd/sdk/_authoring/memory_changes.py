@@ -14,7 +14,6 @@ from __future__ import annotations
 import ast
 import contextlib
 import dataclasses
-import inspect
 import os
 import re
 import sys
@@ -24,6 +23,7 @@ from typing import Any
 
 from ffd.sdk._authoring.graph_source import task_globals
 from ffd.sdk._authoring.placeholders import AuthoringError
+from ffd.sdk.signatures import signature_of
 
 _SCALARS = (int, float, str, type(None))
 _ACCEPTS = re.compile(r'"accept_doubts":\s*\[[^\]]*"submission"')
@@ -89,7 +89,7 @@ def _has_changed_field(call: ast.Call, value: Any) -> bool:
     if not dataclasses.is_dataclass(value) or hasattr(value, "__post_init__"):
         return False
     keywords = {str(each.arg): ast.literal_eval(each.value) for each in call.keywords}
-    written = inspect.signature(type(value)).bind(*map(ast.literal_eval, call.args), **keywords)
+    written = signature_of(type(value)).bind(*map(ast.literal_eval, call.args), **keywords)
     written.apply_defaults()
     scalars = {name: each for name, each in written.arguments.items() if isinstance(each, _SCALARS)}
     return any(getattr(value, name, each) not in (each,) for name, each in scalars.items())

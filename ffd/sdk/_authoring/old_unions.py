@@ -13,6 +13,8 @@ import types
 import typing
 from typing import Any
 
+from ffd.sdk.signatures import written_annotations
+
 _UNION = "_ffd_union"
 
 
@@ -33,7 +35,7 @@ def hints_with_unions(owner: Any) -> dict[str, Any]:
     for each in reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]:
         variables = getattr(each, "__globals__", None) or getattr(sys.modules.get(each.__module__), "__dict__", {})
         rewritten = {}
-        for name, hint in getattr(each, "__annotations__", {}).items():
+        for name, hint in written_annotations(each).items():
             text = getattr(hint, "__forward_arg__", hint)
             if isinstance(text, str):
                 text = ast.unparse(_UnionRewriter().visit(ast.parse(text)))

@@ -30,6 +30,7 @@ from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, plain
 from ffd.sdk._authoring.result_forms import needs_adapter, parts_of
 from ffd.sdk._authoring.returned_files import hand_over
+from ffd.sdk.signatures import signature_of
 
 
 class TypedCall:
@@ -42,7 +43,7 @@ class TypedCall:
         self._is_strict = is_strict
         self._function, self._name = function, getattr(function, "__name__", "a task")
         self._hints = hints_of(function)
-        self._parameters = inspect.signature(function).parameters
+        self._parameters = signature_of(function).parameters
 
     @property
     def _results(self) -> dict[str, Any]:

@@ -43,6 +43,7 @@ from ffd.sdk._authoring.builder import (
 from ffd.sdk._authoring.imported_text import project_root, remember_modules, text_mismatch
 from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, ListOf, Step, Value, formatted, plain
+from ffd.sdk.signatures import signature_of
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.workflow_results import Results
@@ -271,7 +272,7 @@ class WorkflowCall:
 
         parent = current_draft()
         function = self._included._function
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         hints = hints_of(function)
         try:
             bound = signature.bind(*args, **kwargs)
@@ -354,7 +355,7 @@ def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, 
     hints = hints_of(function)
     params = {}
     values: dict[str, Any] = {}
-    for name, parameter in inspect.signature(function).parameters.items():
+    for name, parameter in signature_of(function).parameters.items():
         is_required = parameter.default is parameter.empty
         hint = hints.get(name, None if is_required else type(parameter.default))
         hint = str if hint is type(None) else _without_optional(hint)
