@@ -74,9 +74,9 @@ class Listing:
     def read_checksum(self, records: str) -> Checksum:
         """Read all files, and save the checksum of a large artifact in the directory `records`. May raise OSError."""
         if "" in self.files:
-            checksum = Checksum(self.size, _file_sha256(self.path), [])
+            checksum = Checksum(self.size, file_sha256(self.path), [])
         else:
-            lines = [_line(name, _file_sha256(f"{self.path}/{name}")) for name in self.files]
+            lines = [_line(name, file_sha256(f"{self.path}/{name}")) for name in self.files]
             lines.sort(key=os.fsencode)
             checksum = Checksum(self.size, hashlib.sha256(_joined(lines)).hexdigest(), lines)
         if self.size >= MIN_RECORDED_BYTES:
@@ -180,7 +180,7 @@ def _list_files(path: str) -> dict[str, os.stat_result]:
     return files
 
 
-def _file_sha256(path: str) -> str:
+def file_sha256(path: str) -> str:
     digest = hashlib.sha256()
     with open(path, "rb", buffering=0) as file:
         while chunk := file.read(READ_BYTES):

@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import CheckpointLink
+from ffd.portable.checksums import file_sha256
 from ffd.runner.artifacts.gang_tree import REGULAR, Conflict, Listing, MergedTree, NeedsFiles
 from ffd.runner.artifacts.room import stored_size
 from ffd.runner.file_trees import signature
@@ -136,11 +137,7 @@ class ReplicaCopy:
         return signature(os.path.realpath(path) if os.path.islink(path) else path)
 
     def hash_of(self, relative: str) -> str:
-        hasher = hashlib.sha256()
-        with open(self.path_of(relative), "rb") as file:
-            while data := file.read(1 << 20):
-                hasher.update(data)
-        return hasher.hexdigest()
+        return file_sha256(self.path_of(relative))
 
     def upload_share(self, layout: Layout) -> Share:
         """Upload what the layout assigns to this replica."""

@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.portable.buckets import AZURE, error_reason, is_wrong_region, split_uri
+from ffd.portable.checksums import file_sha256
 from ffd.portable.notices import notice
 
 TAG = "ffd-artifact"  # the name of the objects' metadata field
@@ -85,14 +86,6 @@ def tag_name(store: Any) -> str:
     return TAG.replace("-", "_") if type(store).__name__ == AZURE.store else TAG
 
 
-def file_checksum(path: str) -> str:
-    hasher = hashlib.sha256()
-    with open(path, "rb") as file:
-        while chunk := file.read(1 << 20):
-            hasher.update(chunk)
-    return hasher.hexdigest()
-
-
 def directory_checksum(files: Iterable[tuple[str, str]]) -> str:
     """Combine (relative path, checksum) pairs as for an artifact that stays at its path."""
     return hashlib.sha256(b"".join(sorted(os.fsencode(f"{sha256}  ./{name}\n") for name, sha256 in files))).hexdigest()
@@ -143,7 +136,7 @@ def download_artifact(
             raise
         raise Refusal(f"the artifact {uri} lacks an object: {error.message}", code="not_found", field=uri) from None
     if os.path.isfile(whole):
-        is_intact = file_checksum(whole) == sha256
+        is_intact = file_sha256(whole) == sha256
         if not is_intact and not expected.allows(bucket.origins[root]):
             raise _changed(uri)
     elif root.endswith("/"):
@@ -167,7 +160,7 @@ def _keep_own_files(path: str, prefix: str, origins: dict[str, Origin], expected
     """Delete the downloaded files that do not belong to the artifact. Return and raise like `download_artifact`."""
     uri, sha256 = expected.uri, expected.sha256
     found = {key[len(prefix) :]: origin for key, origin in origins.items() if key.startswith(prefix)}
-    sums = {name: file_checksum(f"{path}/{name}") for name in found if os.path.isfile(f"{path}/{name}")}
+    sums = {name: file_sha256(f"{path}/{name}") for name in found if os.path.isfile(f"{path}/{name}")}
     if directory_checksum(sums.items()) == sha256:
         return True
     own = {name: found[name] for name in sums if found[name].sha256 == sha256}

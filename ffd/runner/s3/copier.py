@@ -29,9 +29,10 @@ from urllib.parse import urlsplit
 
 from ffd.errors import Refusal
 from ffd.portable.buckets import AMAZON, Service, error_reason, is_wrong_region, split_uri
+from ffd.portable.checksums import file_sha256
 from ffd.portable.notices import notice
 from ffd.portable.outside_links import may_follow
-from ffd.runner.s3.checks import Expected, check_access, directory_checksum, download_artifact, file_checksum, tag_name
+from ffd.runner.s3.checks import Expected, check_access, directory_checksum, download_artifact, tag_name
 from ffd.runner.s3.ranges import BUFFER_BYTES, RangeDownload, can_split
 
 PARALLEL_COUNT = 8  # objects in flight, or parts of one uploaded file
@@ -180,7 +181,7 @@ def _upload(store: Any, key: str, path: str, checkpoint: str, own_directory: str
     a directory also has the entries that were `skipped`, and the key of an `other` object below the prefix.
     """
     if os.path.isfile(path):
-        key, sha256 = key + (os.path.basename(path) if key.endswith("/") else ""), file_checksum(path)
+        key, sha256 = key + (os.path.basename(path) if key.endswith("/") else ""), file_sha256(path)
         size = os.path.getsize(path)
         _upload_file(store, key, path, f"{sha256} {origin}", size)
         return {"key": key, "size": size, "sha256": sha256}
@@ -188,7 +189,7 @@ def _upload(store: Any, key: str, path: str, checkpoint: str, own_directory: str
     names = files_in(path, checkpoint, skipped, own_directory)
     before = [_stamp(f"{path}/{name}") for name in names]
     size = sum(size for size, _ in before)
-    sha256 = directory_checksum(zip(names, _in_parallel(lambda name: file_checksum(f"{path}/{name}"), names)))
+    sha256 = directory_checksum(zip(names, _in_parallel(lambda name: file_sha256(f"{path}/{name}"), names)))
     _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}", f"{sha256} {origin}", size), names)
     for name, stamp in zip(names, before):
         if stamp != _stamp(f"{path}/{name}"):
