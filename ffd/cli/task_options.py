@@ -1,25 +1,32 @@
 """The resource, image and code options that `ffd shell`, `ffd run` and `ffd submit` share."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
 
 RESOURCES = ("gpus", "gpu_type", "cpus", "memory")
-OPTIONS = (
+
+
+def option_group[C: Callable[..., Any]](*options: Any) -> Callable[[C], C]:
+    """Combine click options into one decorator. `--help` lists them in this order."""
+
+    def decorate(command: C) -> C:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
+task_options = option_group(
     click.option("--gpus", type=float, metavar="N", help="The GPUs for each replica. Replicas can share a node."),
     click.option("--gpu-type", metavar="MODEL", help="The GPU model, such as H100."),
     click.option("--cpus", metavar="N", help="The number of CPUs."),
     click.option("--memory", metavar="SIZE", help="The amount of memory, such as 32Gi."),
     click.option("--image", help="The container image."),
 )
-
-
-def task_options(command: Any) -> Any:
-    for option in reversed(OPTIONS):
-        command = option(command)
-    return command
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from ffd.cli import exit_codes
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.cli.settings_file import read_settings
 from ffd.cli.source import Source, parse_params, read_source, render_diagnostics
+from ffd.cli.task_options import option_group
 from ffd.display import terminal
 from ffd.errors import Refusal
 
@@ -70,16 +71,7 @@ class SimulateOptions(NamedTuple):
     failure_seed: int | None = None
 
 
-def _options[C: Callable[..., Any]](*options: Any) -> Callable[[C], C]:
-    def decorate(command: C) -> C:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return decorate
-
-
-SOURCES = _options(
+SOURCES = option_group(
     click.argument("workload", metavar="[FILE]", required=False),
     click.option("--nodes", metavar="NODES", default=None,
                  help="Nodes to simulate, e.g. 80x8:H100, or a YAML file with a `nodes` key."),
@@ -92,7 +84,7 @@ SOURCES = _options(
     click.option("--assume", "assumed_ms", type=DurationType(), default=None,
                  help="Run time to assume for tasks whose duration is unknown.  [default: 1h]"),
 )  # fmt: skip
-CHANGES = _options(
+CHANGES = option_group(
     click.option("--add-nodes", metavar="NODES", multiple=True,
                  help="Add nodes, using the same syntax as --nodes. Can be repeated."),
     click.option("--quota", "quotas", metavar="TENANT:RESOURCE=AMOUNT", multiple=True,
@@ -104,7 +96,7 @@ CHANGES = _options(
     click.option("-p", "--param", "params", metavar="NAME=VALUE", multiple=True,
                  help="Set a parameter for the --submit workflows. Can be repeated."),
 )  # fmt: skip
-_FAILURES = _options(
+_FAILURES = option_group(
     click.option("--node-mtbf", "node_mtbf_ms", type=DurationType(), default=None,
                  help="Make nodes fail at random, each after this mean time between failures. Requires --for."),
     click.option("--repair-time", "repair_ms", type=DurationType(), default=None,
@@ -114,7 +106,7 @@ _FAILURES = _options(
     click.option("--failure-seed", type=click.IntRange(0), default=None, metavar="N",
                  help="Seed for the node failures.  [default: 1]"),
 )  # fmt: skip
-POLICIES = _options(
+POLICIES = option_group(
     click.option("--config", metavar="FILE", default=None, help="Read scheduling settings and limits from FILE."),
     click.option("--policy", metavar="POLICY", type=click.Choice(list(PRESETS)), default="default", show_default=True,
                  help=f"Scheduling policy: {', '.join(PRESETS)}."),

@@ -6,7 +6,6 @@ The variable `board` is the `WorkflowTracker`, which has the current state of ea
 """
 
 import sys
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol, cast
 
@@ -125,7 +124,7 @@ class Plain(Quiet):
         for change in changes:
             if change.row is None and change.word == "failing" and len(self.board.rows) == 1:
                 continue  # The only task's own line has the same cause.
-            terminal.say(f"{_clock(event.at_ms)} {describe_change(change, event.at_ms)}")
+            terminal.say(f"{terminal.clock(event.at_ms)} {describe_change(change, event.at_ms)}")
 
     def ended(self, page: WorkflowPage, lines: list[str]) -> None:
         terminal.say("\n".join(lines))
@@ -146,7 +145,7 @@ class Plain(Quiet):
             current = await start_blockers(client, self.board)
             for name, blocker in current.items():
                 if previous.get(name) != blocker:
-                    terminal.say(terminal.cell(f"{_clock(terminal.now_ms())} {name} is starting: {blocker}"))
+                    terminal.say(terminal.cell(f"{terminal.clock(terminal.now_ms())} {name} is starting: {blocker}"))
             previous = current
 
     async def _report_pending(self, client: Client) -> None:
@@ -160,7 +159,7 @@ class Plain(Quiet):
                 current_reasons = await reasons(client, self.board)
                 for name, reason in current_reasons.items():
                     if previous_reasons.get(name) != reason:
-                        terminal.say(terminal.cell(f"{_clock(terminal.now_ms())} {name} is waiting: {reason}"))
+                        terminal.say(terminal.cell(f"{terminal.clock(terminal.now_ms())} {name} is waiting: {reason}"))
                 previous_reasons = current_reasons
 
 
@@ -175,10 +174,6 @@ async def _report_full_storage(client: Client) -> None:
         if lines and not previous:
             terminal.say("\n".join(map(terminal.cell, lines)))
         previous = lines
-
-
-def _clock(at_ms: int) -> str:
-    return time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
 
 
 def make_view(mode: str) -> View:

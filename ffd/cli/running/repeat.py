@@ -16,7 +16,7 @@ from ffd.cli.running.keys import take_keys
 from ffd.cli.running.one_line.options import AFTER_DASHES, parse_job
 from ffd.cli.running.restored_files import editable_source
 from ffd.cli.source import Source
-from ffd.cli.task_options import given_options
+from ffd.cli.task_options import given_options, option_group
 from ffd.display import terminal
 from ffd.errors import Refusal
 from ffd.portable.job_quoting import command_line
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.protocol.shapes import RepeatSummary, RunSource, Submission
 
-OPTIONS = (
+repeat_options = option_group(
     click.option(
         "--from",
         "from_run",
@@ -49,7 +49,7 @@ OPTIONS = (
 
 
 class RepeatOptions(NamedTuple):
-    """The values of `OPTIONS`, named as in `Submission`. `from_run` is "" if the command repeats no run."""
+    """The values of `repeat_options`, named as in `Submission`. `from_run` is "" if the command repeats no run."""
 
     from_run: str = ""
     here: bool = False
@@ -57,14 +57,8 @@ class RepeatOptions(NamedTuple):
     command: str = ""  # from the words after `--`
 
 
-def repeat_options(command: Any) -> Any:
-    for option in reversed(OPTIONS):
-        command = option(command)
-    return command
-
-
 def _parse_repeat(options: dict[str, Any], argument: str, has_file: bool) -> RepeatOptions:
-    """Take the values of `OPTIONS` out of `options`. `argument` names the command's argument for a FILE."""
+    """Take the values of `repeat_options` out of `options`. `argument` names the command's argument for a FILE."""
     from_run = options.pop("from_run", None)
     repeat = RepeatOptions(from_run or "", options.pop("here", False), options.pop("keep_checkpoints", False))
     if from_run == "":  # An unset shell variable must not start an unrelated run.

@@ -12,6 +12,7 @@ from rich.segment import Segment
 from textual.strip import Strip
 from textual.widget import Widget
 
+from ffd.core.metric_names import output_name
 from ffd.core.overview_pages import RunPage
 from ffd.display import plot, terminal
 from ffd.errors import FfdError
@@ -20,7 +21,7 @@ from ffd.protocol.log_text import describe_loss
 from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.metrics import IDLE_FACTOR, Chart
-from ffd.tui.screens.runs import metric_name, output_name, task_name
+from ffd.tui.screens.runs import metric_name, task_name
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.lines import Lines
 from ffd.tui.widgets.log import as_text

@@ -5,7 +5,6 @@
 """
 
 import asyncio
-import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import cache, partial
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import asdict, replace
 from rich.segment import Segment
 
+from ffd.core.metric_names import output_name
 from ffd.core.model import TERMINAL
 from ffd.core.overview_pages import RunPage
 from ffd.core.pages import Explain, WorkflowPage
@@ -52,11 +52,6 @@ def task_name(run: RunPage) -> str:
 
 def metric_name(run: RunPage) -> str:
     return next((name for name in run.progress if name not in ("step", "total")), "")
-
-
-def output_name(metric: str) -> str:
-    """Return the name that a metric has as an output, e.g. `loss_test` for `Loss/test`."""
-    return re.sub(r"[^a-z0-9_]", "_", metric.lower())
 
 
 def _gpus(run: RunPage, now_ms: int) -> str:

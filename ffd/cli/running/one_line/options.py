@@ -17,7 +17,7 @@ import click
 from ffd.cli.running.one_line.help_sections import write_sections
 from ffd.cli.session import ClientCommand
 from ffd.cli.source import PARAM_NAME, PYTHON_SOURCE, STDIN
-from ffd.cli.task_options import given_options, task_fields, task_options
+from ffd.cli.task_options import given_options, option_group, task_fields, task_options
 from ffd.core.causes.doubt_kinds import KINDS
 from ffd.core.key_variables import SUBMITTER
 from ffd.core.metric_names import output_name
@@ -49,7 +49,7 @@ def _single_option(flag: str, metavar: str, description: str, advice: str) -> An
     return click.option(flag, metavar=metavar, help=description, multiple=True, callback=check)
 
 
-OPTIONS = (
+job_options = option_group(
     task_options,
     click.option("--nodes", type=click.IntRange(1), metavar="N", help="Run COMMAND as a gang of N replicas."),
     click.option("--launcher", type=click.Choice(("torchrun", "mpi", "ray")), help="Start COMMAND with this launcher."),
@@ -228,12 +228,6 @@ class OneLineCommand(ClientCommand):
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return [*super().collect_usage_pieces(ctx)[:2], "| -- COMMAND..."]
-
-
-def job_options(command: Any) -> Any:
-    for option in reversed(OPTIONS):
-        command = option(command)
-    return command
 
 
 def parse_job(
