@@ -43,10 +43,9 @@ from ffd.daemon.running_term import require_running
 from ffd.daemon.series.cold import ShippedSeries
 from ffd.daemon.series.use import use_series_of
 from ffd.daemon.telemetry import Metrics
+from ffd.daemon.write_path.records import read_record
 from ffd.errors import FfdError, PluginError, Unavailable
-from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.cold_logs import LogKey
-from ffd.plugins.interfaces.records import ROW_PREFIX
 from ffd.plugins.logs import local_copy
 from ffd.plugins.logs.cold_blobs import BlobColdLogs
 from ffd.plugins.logs.journal import Journal
@@ -77,12 +76,7 @@ class Owner(msgspec.Struct, frozen=True):
 
 async def read_database_id(store: Store) -> str:
     """Return the ID under which cold logs are stored, or "" if there is none yet. This also works on a standby."""
-    return (await _read_record(store, DATABASE)).decode()
-
-
-async def _read_record(store: Store, key: str) -> bytes:
-    rows = await optional.read_meta(store, ROW_PREFIX + key, f"{ROW_PREFIX}{key}\x01", 1, False)
-    return rows[0][1] if rows else b""
+    return (await read_record(store, DATABASE) or b"").decode()
 
 
 class LogShipper:
@@ -130,7 +124,7 @@ class LogShipper:
 
     async def _wanted_end(self, log: LogKey) -> int:
         """Return how much of a log the cold store should hold, so that a replay does not bring back a deleted one."""
-        if not await _read_record(self._deps.store, _key(WORKFLOW, log.attempt.workflow)):
+        if not await read_record(self._deps.store, _key(WORKFLOW, log.attempt.workflow)):
             return 0
         final = await self._sizes.get(log.attempt, log.rank)
         return 0 if final.is_expired else final.size or MAX_OFFSET
@@ -257,7 +251,7 @@ class LogShipper:
         kept = {  # the others have been deleted, so nothing would ever delete their cold logs
             workflow
             for workflow in {attempt.workflow for attempt in attempts}
-            if await _read_record(store, _key(WORKFLOW, workflow)) or await store.read_heads([workflow])
+            if await read_record(store, _key(WORKFLOW, workflow)) or await store.read_heads([workflow])
         }
         await for_each(self._ship_files, [attempt for attempt in attempts if attempt.workflow in kept], SHIPPERS_COUNT)
         self._mark_scanned(scanned)

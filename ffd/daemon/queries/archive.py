@@ -31,7 +31,7 @@ from ffd.errors import PluginError, Refusal
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.blob_store import BlobStore
 from ffd.plugins.interfaces.records import Records
-from ffd.plugins.interfaces.search import label_keys, ran_in_period
+from ffd.plugins.interfaces.search import label_keys, matches_filters
 from ffd.plugins.ports import ListQuery, SmallWorkflows, Store, StoryEntry, is_within
 from ffd.plugins.support.concurrency import for_each
 
@@ -125,7 +125,7 @@ class Archive:
             page = await self._records.scan(prefix, before=before, limit=count, reverse=True)
             entries = (_decode_indexed(value) for _, value in page)
             labelled = (each.listing for each in entries if each.label_keys is None or keys.issubset(each.label_keys))
-            found += [listing for listing in labelled if _matches(listing, query)]
+            found += [listing for listing in labelled if matches_filters(listing, query)]
             if len(page) < count:
                 break
             before, count = page[-1][0], FILTER_PAGE_COUNT
@@ -336,14 +336,3 @@ def label_keys_of(listing: Listing, rows: Rows) -> tuple[bytes, ...]:
 
 def padded(workflow: int) -> str:
     return f"{workflow:019d}"
-
-
-def _matches(listing: Listing, query: ListQuery) -> bool:
-    return (
-        is_within(listing.project, query.project)
-        and query.name in ("", listing.name)
-        and query.number in (0, listing.number)
-        and query.by in ("", listing.by)
-        and (not query.states or listing.state in query.states)
-        and ran_in_period(listing, query)
-    )

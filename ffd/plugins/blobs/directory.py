@@ -19,6 +19,7 @@ from pathlib import Path
 import anyio
 
 from ffd.errors import FfdError, PluginError, Refusal
+from ffd.host.atomic_file import sync_directory
 from ffd.plugins.interfaces.blob_store import BlobInfo, check_key, missing_object
 from ffd.plugins.support.file_io import Disk
 
@@ -150,7 +151,7 @@ class DirectoryBlobStore:
         # Sync all ancestors, because another writer may have created one of them and not synced it yet.
         directory = str(path)
         for _ in range(len(path.parts) - len(self._root.parts)):
-            _sync_directory(directory := os.path.dirname(directory) or ".")
+            sync_directory(directory := os.path.dirname(directory) or ".")
 
     def _remove(self, path: Path) -> None:
         with suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError):
@@ -193,12 +194,4 @@ def _make_directory(path: Path, *, sync: bool = True) -> None:
         _make_directory(path.parent, sync=sync)
         path.mkdir(mode=0o770, exist_ok=True)
         if sync:
-            _sync_directory(path.parent)
-
-
-def _sync_directory(path: Path | str) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+            sync_directory(path.parent)

@@ -10,7 +10,7 @@ from typing import Protocol
 import msgspec
 
 from ffd.core.model import Listing
-from ffd.plugins.ports import Lease, ListQuery
+from ffd.plugins.ports import Lease, ListQuery, is_within
 
 LABEL_PREFIX = b"L"
 
@@ -46,3 +46,15 @@ def user_hash(user: str) -> str:
 def ran_in_period(listing: Listing, query: ListQuery) -> bool:
     has_started = not query.until_at_ms or listing.accepted_at_ms <= query.until_at_ms
     return has_started and (listing.live or listing.ended_at_ms >= query.since_at_ms)
+
+
+def matches_filters(listing: Listing, query: ListQuery) -> bool:
+    """Return whether a workflow matches a query, apart from the query's `labels` and `before`."""
+    return (
+        is_within(listing.project, query.project)
+        and query.name in ("", listing.name)
+        and query.number in (0, listing.number)
+        and query.by in ("", listing.by)
+        and (not query.states or listing.state in query.states)
+        and ran_in_period(listing, query)
+    )

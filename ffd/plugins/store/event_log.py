@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from itertools import groupby
 from struct import pack
+from typing import Any
 
 import msgspec
 
@@ -258,6 +259,12 @@ def decode_entry(entry: Entry, spec_row: bytes | None, after: tuple[int, int]) -
     if entry.number == after[0] and index <= after[1]:
         events, index = events[after[1] + 1 - index :], after[1] + 1
     return StoryEntry(entry.number, index, entry.at_ms, events) if events else None
+
+
+def decode_rows(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
+    """Apply `decode_entry` to database rows that have the fields of an `Entry`, and then its `spec_row`."""
+    entries = (decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
+    return [entry for entry in entries if entry is not None]
 
 
 def _restore_spec(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEvent:

@@ -17,8 +17,8 @@ from ffd.core.storage_format import FORMAT
 from ffd.errors import Unavailable
 from ffd.plugins import ports
 from ffd.plugins.interfaces.records import ROW_PREFIX
-from ffd.plugins.interfaces.search import ran_in_period
-from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, StoryEntry, Verdict, is_within
+from ffd.plugins.interfaces.search import matches_filters
+from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, StoryEntry, Verdict
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
@@ -273,7 +273,8 @@ class MemoryStore:
         db, labels = self._require_open(), frozenset(query.labels)
         labelled = [workflow for workflow, own in db.labels.items() if labels <= own] if labels else db.listings
         newest = (db.listings[workflow] for workflow in sorted(labelled, reverse=True))
-        matches = [listing for listing in newest if _matches(listing, query)]
+        older = (listing for listing in newest if not query.before or listing.workflow < query.before)
+        matches = [listing for listing in older if matches_filters(listing, query)]
         return matches[: max(0, query.limit)]
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
@@ -307,18 +308,6 @@ class MemoryStore:
                 entry = next(entries, None)
             audit.commit(commit, commit_entries)
         return audit.verdict()
-
-
-def _matches(listing: Listing, query: ListQuery) -> bool:
-    return (
-        (not query.before or listing.workflow < query.before)
-        and is_within(listing.project, query.project)
-        and query.name in ("", listing.name)
-        and query.number in (0, listing.number)
-        and query.by in ("", listing.by)
-        and (not query.states or listing.state in query.states)
-        and ran_in_period(listing, query)
-    )
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces

@@ -499,7 +499,7 @@ class PostgresStore:
 
     async def _decode_entries(self, rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
         try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
-            return await asyncio.to_thread(_decoded, rows, after)
+            return await asyncio.to_thread(event_log.decode_rows, rows, after)
         except msgspec.DecodeError as error:
             raise PluginError(
                 f"{self._server.name} is damaged: {error}", code="damaged", hint="run `ffd fsck` for details"
@@ -590,11 +590,6 @@ def _mapping(rows: list[Any]) -> dict[Any, bytes]:
 
 def _transpose(rows: Iterable[tuple[Any, ...]]) -> list[Any]:
     return list(zip(*rows, strict=True))
-
-
-def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    entries = (event_log.decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
-    return [entry for entry in entries if entry is not None]
 
 
 async def last_commit(db: Connection) -> LastCommit | None:

@@ -27,7 +27,6 @@ from ffd.errors import Unavailable
 from ffd.plugins import ports
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, Page, StoryEntry, Verdict
 from ffd.plugins.store import event_log
-from ffd.plugins.store.event_log import Entry
 from ffd.plugins.store.history import record_tables, search
 from ffd.plugins.store.lease import Claim
 from ffd.plugins.store.listings import by_expiry, listing_sql, read_in_bulk, workflow_rows
@@ -310,7 +309,7 @@ class SqliteStore:
 
     async def _decode_entries(self, rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
         try:  # Decode in a thread, because an entry can hold thousands of events or a very large spec.
-            return await asyncio.to_thread(_decoded, rows, after)
+            return await asyncio.to_thread(event_log.decode_rows, rows, after)
         except msgspec.DecodeError as error:
             raise errors.damaged(self._database, str(error)) from error
 
@@ -360,11 +359,6 @@ def _copy_result[T](waiter: asyncio.Future[T], outcome: Future[T]) -> None:
 
 def _read_only(database: Path) -> str:
     return f"{database.as_uri()}?mode=ro"
-
-
-def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
-    entries = (event_log.decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
-    return [entry for entry in entries if entry is not None]
 
 
 def _verify(database: Path, mark: HighWater) -> Verdict:
