@@ -8,7 +8,7 @@ Inputs are packed into `env` (see `core.packed_env`), and unpacked at launch (se
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec import UNSET
@@ -22,6 +22,7 @@ from ffd.core.spec import Task, Template, Text
 from ffd.core.spec_rules.locations import FETCHED_WHOLE, SUBPATH_HINT, parse_run_reference, uri_error, uses_s3
 from ffd.core.spec_rules.scalars import is_file_path
 from ffd.core.text import quote
+from ffd.core.workflow.files.path_claims import parent_paths
 
 MAX_INPUTS: Final = 1_000
 PATH_CHARS: Final = 1_000
@@ -36,16 +37,16 @@ def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[
     faults = texts.faults
     entries: dict[str, Text] = {}
     taken = set(() if raw.files is UNSET else raw.files)
-    directories = {parent for file in taken for parent in _parents(file)}
+    directories = {parent for file in taken for parent in parent_paths(file)}
     for target, value in raw.inputs.items():
         where: Path = (*path, "inputs", target)
         if "${{" in target or len(target) > PATH_CHARS or not is_file_path(target):
             message = f"expected a relative path without expressions, such as data/train.csv, got {quote(target)}"
             faults.add(where, message, key=True)
-        elif target in taken or target in directories or not taken.isdisjoint(_parents(target)):
+        elif target in taken or target in directories or not taken.isdisjoint(parent_paths(target)):
             faults.add(where, f"{quote(target)} overlaps another path in `inputs` or `files`", key=True)
         taken.add(target)
-        directories.update(_parents(target))
+        directories.update(parent_paths(target))
         if isinstance(value, RawInput):
             where = (*where, "uri")
             value = value.uri
@@ -77,11 +78,6 @@ def read_only_inputs(raw: RawTask) -> tuple[str, ...]:
         else:
             paths += [f"{target}/{index}" for index in range(len(value.uri))]
     return tuple(paths)
-
-
-def _parents(path: str) -> Iterator[str]:
-    while path := path.rpartition("/")[0]:
-        yield path
 
 
 def read_uri(name: str, value: str, path: Path, texts: TextReader, *, is_destination: bool = False) -> Text:

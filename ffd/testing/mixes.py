@@ -18,6 +18,7 @@ from random import Random
 import msgspec
 
 from ffd.core import events as ev
+from ffd.core.cluster.failure_history import item_key
 from ffd.core.commands import SetQuota, Submit
 from ffd.core.model import AttemptId
 from ffd.core.policy import Policy
@@ -126,7 +127,7 @@ class MixResult:
 
     @property
     def gained_ms(self) -> int:
-        preemptors = {_item(attempt) for _, attempt in self.stopped}
+        preemptors = {item_key(attempt) for _, attempt in self.stopped}
         return sum(self._worked_ms.get(item, 0) for item in preemptors)
 
     @property
@@ -151,7 +152,7 @@ class MixResult:
     def _inherit_preemption(self, attempt: AttemptId) -> None:
         """Credit a new attempt with the victims of an equal gang that is still pending, unless it is one of them."""
         for preemptor, victims in self._victims.items():
-            if self._request(preemptor) == self._request(attempt) and _item(attempt) not in victims:
+            if self._request(preemptor) == self._request(attempt) and item_key(attempt) not in victims:
                 self.stopped -= Counter((victim, preemptor) for victim in victims)
                 self.stopped += Counter((victim, attempt) for victim in victims)
                 del self._victims[preemptor]
@@ -169,22 +170,18 @@ class MixResult:
             return
         _, workflow, _, task_index, number, _, tries = reservation.entry
         preemptor = AttemptId(workflow, self._state.workflows[workflow].dag.names[task_index], number, tries + 1)
-        self.stopped[_item(event.attempt), preemptor] += 1
-        self._victims.setdefault(preemptor, []).append(_item(event.attempt))
+        self.stopped[item_key(event.attempt), preemptor] += 1
+        self._victims.setdefault(preemptor, []).append(item_key(event.attempt))
         self._log(at_ms, event.attempt, f"is preempted for {preemptor.workflow}#{preemptor.attempt}")
 
     def _ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
         began_ms, gpus_count = self._began.pop(event.attempt)
         worked_ms = (at_ms - began_ms) * gpus_count
         if event.outcome == "succeeded":
-            self._worked_ms[_item(event.attempt)] = worked_ms
+            self._worked_ms[item_key(event.attempt)] = worked_ms
             self._log(at_ms, event.attempt, "is done")
         else:
             self.lost_ms += worked_ms
-
-
-def _item(attempt: AttemptId) -> Item:
-    return attempt.workflow, attempt.task, attempt.item
 
 
 def play(seed: int) -> MixResult:

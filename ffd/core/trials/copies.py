@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause
 from ffd.core.pages import ItemPage
 from ffd.core.spec import SubworkflowCopy
-from ffd.core.trials.copy_outputs import copy_outputs, main_tasks
+from ffd.core.trials.copy_outputs import copy_outputs
+from ffd.core.workflow.copies.subworkflows import main_tasks
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 

@@ -9,8 +9,9 @@ from typing import Any
 
 from ffd.core.expr import ExprError
 from ffd.core.spec import SubworkflowCopy
+from ffd.core.workflow.copies.subworkflows import main_tasks
 from ffd.core.workflow.expr_context import ExprContext, output_values
-from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.live import LiveWorkflow
 
 
 def copy_outputs(live: LiveWorkflow, copy: SubworkflowCopy) -> dict[str, Any]:
@@ -37,10 +38,6 @@ def copy_outputs(live: LiveWorkflow, copy: SubworkflowCopy) -> dict[str, Any]:
             with suppress(ExprError):
                 outputs[name] = context.evaluate_source(source)
     return outputs
-
-
-def main_tasks(live: LiveWorkflow, copy: SubworkflowCopy) -> list[LiveTask]:
-    return [live.tasks[name] for name in copy.tasks if not live.is_finally(name)]
 
 
 def _is_in_computed_copy(live: LiveWorkflow, name: str, outer: SubworkflowCopy) -> bool:

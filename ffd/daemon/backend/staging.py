@@ -36,6 +36,7 @@ import re
 
 import msgspec
 
+from ffd.core.cluster.failure_history import item_key
 from ffd.core.handlers.failure_artifacts import would_retry
 from ffd.core.model import Attempt, AttemptId, Item
 from ffd.core.reports import (
@@ -52,7 +53,6 @@ from ffd.daemon.backend import uploads
 from ffd.daemon.backend.input_versions import compare_inputs
 from ffd.daemon.backend.kept_checkpoints import answer_scan
 from ffd.daemon.execution.ephemeral import AttemptLiveness
-from ffd.daemon.execution.long_polls import item_key
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.daemon.running_term import require_running
 from ffd.errors import Refusal

@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import anyio
 
+from ffd.core.cluster.failure_history import ItemKey, item_key
 from ffd.core.model import AttemptId
 from ffd.daemon.execution.poll_gc import PollCollector
 from ffd.errors import FfdError, copy_of
 
-ItemKey = tuple[int, str, int]  # a workflow, a task and an item, as in `Rows.items`
 WAKES_COUNT = 32  # requests answered per iteration of the event loop, so that a large gang does not block it
 TICK_S, MIN_ROUNDED_WAIT_S = 0.2, 20.0  # see `_deadline_s`
 
@@ -94,7 +94,3 @@ def _deadline_s(wait_s: float) -> float:
     """Round the end of a long wait down to a tick, because answering requests together takes less CPU time."""
     deadline_s = anyio.current_time() + wait_s
     return deadline_s - deadline_s % TICK_S if wait_s >= MIN_ROUNDED_WAIT_S else deadline_s
-
-
-def item_key(attempt: AttemptId) -> ItemKey:
-    return attempt.workflow, attempt.task, attempt.item

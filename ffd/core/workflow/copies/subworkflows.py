@@ -5,7 +5,7 @@ copy. That list is empty in workflows that were stored before storage format 4. 
 and see the state of the whole workflow.
 """
 
-from collections.abc import Container, Iterator
+from collections.abc import Container
 
 from msgspec.structs import replace
 
@@ -50,7 +50,7 @@ def run_state(live: LiveWorkflow, name: str) -> str:
     copies = live.dag.enclosing.get(name)
     if not copies:
         return live.row.verdict or "succeeded"
-    tasks = _main_tasks(live, copies[-1])
+    tasks = main_tasks(live, copies[-1])
     outcomes = {task.row.state for task in tasks if not (task.row.state == "failed" and task.vertex.spec.allow_failure)}
     return next((state for state in ("failed", "cancelled") if state in outcomes), "succeeded")
 
@@ -77,7 +77,7 @@ def unstarted_subworkflow(live: LiveWorkflow, name: str) -> str:
     if not copies:
         return ""
     copy = copies[-1]
-    if live.tasks[copy.task].row.state == "succeeded" or any(map(_has_started, _main_tasks(live, copy))):
+    if live.tasks[copy.task].row.state == "succeeded" or any(map(_has_started, main_tasks(live, copy))):
         return ""
     return copy.prefix.removesuffix(SUBWORKFLOW_SEPARATOR)
 
@@ -98,14 +98,14 @@ def finally_tasks_to_rerun(live: LiveWorkflow, dag: Dag, rerun: Container[str]) 
         if any(need.task in resolvers - resolved for name in copy.tasks for need in dag.tasks[name].needs):
             return False
         states = {live.tasks[name].row.state for name in copy.tasks if live.is_finally(name)}
-        return states <= {"succeeded", "skipped"} and any(map(_has_started, _main_tasks(live, copy)))
+        return states <= {"succeeded", "skipped"} and any(map(_has_started, main_tasks(live, copy)))
 
     kept = resolved | {name for copy in dag.spec.subworkflows if is_untouched(copy) for name in copy.tasks}
     return [name for name in dag.finally_names if name not in kept]
 
 
-def _main_tasks(live: LiveWorkflow, copy: SubworkflowCopy) -> Iterator[LiveTask]:
-    return (live.tasks[name] for name in copy.tasks if not live.is_finally(name))
+def main_tasks(live: LiveWorkflow, copy: SubworkflowCopy) -> list[LiveTask]:
+    return [live.tasks[name] for name in copy.tasks if not live.is_finally(name)]
 
 
 def _has_started(task: LiveTask) -> bool:

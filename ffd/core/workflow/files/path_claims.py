@@ -91,7 +91,7 @@ class PathClaims:
                 if "$" not in location:  # without aliases, all holders agree
                     break
             # Check the claims of other workflows on the paths inside this one and above it.
-            for nested in (f"{location}/", *_parents(location)) if claim.use != "files" else ():
+            for nested in (f"{location}/", *parent_paths(location)) if claim.use != "files" else ():
                 for other in self._holders_of(nested, ignored):
                     if other.workflow != claim.workflow and other.use != "files" and "writes" in (claim.use, other.use):
                         return _conflict_message(claim, other)
@@ -101,7 +101,7 @@ class PathClaims:
         """Say what a waiting attempt waits for, or return ""."""
         request = self.waiting.get(attempt)
         for location, claim in claims_of(request).items() if request else ():
-            for each in (location, f"{location}/", *_parents(location)) if self.conflict({location: claim}) else ():
+            for each in (location, f"{location}/", *parent_paths(location)) if self.conflict({location: claim}) else ():
                 for other in self._holders_of(each, ()):
                     if each == location or other.workflow != claim.workflow:
                         holder = other.label if other.project == claim.project else "a task of another project"
@@ -117,7 +117,7 @@ class PathClaims:
     def hold(self, attempt: AttemptId, claims: dict[str, Claim]) -> None:
         entries = {(location, claim.use): claim for location, claim in claims.items()}
         for location, claim in claims.items():
-            entries.update({(f"{parent}/", claim.use): claim for parent in _parents(location)})
+            entries.update({(f"{parent}/", claim.use): claim for parent in parent_paths(location)})
         if entries:
             self._entries[attempt] = list(entries)
         for (location, use), claim in entries.items():
@@ -133,7 +133,7 @@ class PathClaims:
                 del self._holders[location]
 
 
-def _parents(location: str) -> Iterator[str]:
+def parent_paths(location: str) -> Iterator[str]:
     while location := location.rpartition("/")[0]:
         yield location
 

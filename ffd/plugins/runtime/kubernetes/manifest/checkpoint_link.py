@@ -16,6 +16,7 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.plugins.runtime.artifact_wrapper import declared_places
+from ffd.plugins.runtime.kubernetes.manifest.pod_layout import starts_in_private_dir
 from ffd.portable.checkpoint_dir import SHELLS, can_link, is_inside
 from ffd.portable.shell_files import load_shell
 
@@ -26,12 +27,8 @@ def path_to_link(launch: Launch) -> str:
     """Return the normalized `checkpoint.path` of a task that uses the managed directory, or "" if it gets no link."""
     has_shell = bool(launch.script or launch.function or launch.files or declared_places(launch))
     has_shell = has_shell or (bool(launch.argv) and launch.argv[0] in SHELLS)
-    is_possible = can_link(launch.checkpoint_path, launch.workdir if _is_private(launch) else "")
+    is_possible = can_link(launch.checkpoint_path, launch.workdir if starts_in_private_dir(launch) else "")
     return posixpath.normpath(launch.checkpoint_path) if is_possible and (launch.staging or has_shell) else ""
-
-
-def _is_private(launch: Launch) -> bool:
-    return launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
 
 
 def split_files(launch: Launch, link: str) -> tuple[Launch, dict[str, str]]:
@@ -40,7 +37,7 @@ def split_files(launch: Launch, link: str) -> tuple[Launch, dict[str, str]]:
     These are the files below the link. In a private directory they are all files, so that the wrapper can tell them
     from those that the program writes.
     """
-    is_private = _is_private(launch)
+    is_private = starts_in_private_dir(launch)
     below = {
         name: content
         for name, content in launch.files.items()
