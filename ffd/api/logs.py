@@ -35,6 +35,7 @@ from ffd.core.pages import EventPage
 from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.interfaces.optional import offset_after
 from ffd.plugins.ports import Chunk
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.protocol.log_text import MAX_SEARCH_TEXTS, may_contain
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 from ffd.views.attempts import LoggedAttempt
@@ -207,13 +208,10 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
     cursor = Cursor.decode(query.cursor)
     send, receive = anyio.create_memory_object_stream[_Message](limits.log_buffer_count)
     follower = _Follower(engine, query, limits, cursor, send)
-    try:
-        async with anyio.create_task_group() as group, receive:
-            group.start_soon(follower.run)
-            yield _batches(receive, cursor, _batch_bytes(limits))
-            group.cancel_scope.cancel()
-    except BaseExceptionGroup as errors:
-        raise only_error(errors) from None
+    async with unwrapped_task_group() as group, receive:
+        group.start_soon(follower.run)
+        yield _batches(receive, cursor, _batch_bytes(limits))
+        group.cancel_scope.cancel()
 
 
 def _batch_bytes(limits: ApiLimits) -> int:

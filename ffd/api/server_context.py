@@ -38,8 +38,9 @@ from ffd.api.operations.members import Members
 from ffd.api.operations.notices import Notices
 from ffd.api.operations.project_secrets import ProjectSecrets
 from ffd.api.operations.shared_answers import SharedAnswers
-from ffd.errors import Refusal, Unavailable, only_error
+from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Capabilities, Principal
+from ffd.plugins.support.concurrency import unwrapped_task_group
 
 if TYPE_CHECKING:
     from ffd.api.operations.schedules import Schedules
@@ -339,13 +340,10 @@ class ServerContext:
         self, team: str, reauthorize: Callable[[], Coroutine[None, None, None]]
     ) -> AsyncIterator[None]:
         with self.traffic.stream(team):
-            try:
-                async with anyio.create_task_group() as group:
-                    group.start_soon(reauthorize)
-                    yield
-                    group.cancel_scope.cancel()
-            except BaseExceptionGroup as raised:
-                raise only_error(raised) from None
+            async with unwrapped_task_group() as group:
+                group.start_soon(reauthorize)
+                yield
+                group.cancel_scope.cancel()
 
     async def _check_unchanged(
         self,

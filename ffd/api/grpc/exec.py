@@ -19,8 +19,9 @@ from ffd.api.operations.exec_sessions import ExecSession
 from ffd.api.operations.file_copy import find_attempt
 from ffd.api.operations.running_replicas import RunningAttempt, find_running
 from ffd.api.server_context import ServerContext
-from ffd.errors import FfdError, Refusal, only_error
+from ffd.errors import FfdError, Refusal
 from ffd.plugins.replica_access import Command, Connection, Process, TerminalSize
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.proto.ffd.v1 import exec_grpc
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.protocol.exec_command import check_command
@@ -166,13 +167,10 @@ class Exec(exec_grpc.ExecBase):
 @asynccontextmanager
 async def _alongside(work: Callable[..., Coroutine[Any, Any, None]], argument: object) -> AsyncIterator[None]:
     """Run `work(argument)` concurrently with the block, and cancel it when the block exits."""
-    try:
-        async with anyio.create_task_group() as group:
-            group.start_soon(work, argument)
-            yield
-            group.cancel_scope.cancel()
-    except BaseExceptionGroup as errors:
-        raise only_error(errors) from None
+    async with unwrapped_task_group() as group:
+        group.start_soon(work, argument)
+        yield
+        group.cancel_scope.cancel()
 
 
 async def _find(session: ExecSession, replica: pb.ReplicaRef) -> tuple[RunningAttempt, int]:

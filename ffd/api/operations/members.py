@@ -9,7 +9,6 @@ daemon's settings, or is *stored* by `ffd role grant` in the subject's record. O
 
 import asyncio
 
-import anyio
 import msgspec
 from msgspec.structs import replace
 
@@ -21,6 +20,7 @@ from ffd.api.limits import check_name, check_non_negative, page_size
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 from ffd.plugins.ports import INCLUDED, Auth, Permission
+from ffd.plugins.support.concurrency import to_completion
 from ffd.protocol.role_shapes import AuditPage, RoleBinding, RoleChange, RoleList
 from ffd.protocol.shapes import Caller
 
@@ -146,14 +146,9 @@ def _check_room(project: str, records: bytes, limit: int, what: str) -> None:
 async def _store(access: Access, subject: str, roles: Pairs, changed: tuple[str, Permission]) -> None:
     value = msgspec.json.encode(sorted(roles)) if roles else None
     # The write goes ahead even if the request is cancelled, so hold the lock until the cached view shows it.
-    write = asyncio.ensure_future(
+    await to_completion(
         access.write({ROLES + subject: value}, project=changed[0], target=subject, detail=f"role={changed[1]}")
     )
-    try:
-        await asyncio.shield(write)
-    finally:
-        with anyio.CancelScope(shield=True):
-            await asyncio.wait([write])
 
 
 def _administered(access: Access, project: str) -> list[str]:

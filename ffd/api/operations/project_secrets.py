@@ -11,7 +11,7 @@ the name of a secret's record in the store. `view` is the cached dict of these r
 import asyncio
 import heapq
 import time
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
 
 import anyio
 import anyio.to_thread
@@ -29,6 +29,7 @@ from ffd.plugins.secrets.keys import Keyring
 from ffd.plugins.secrets.run_secrets import RUN_SECRETS, context_of
 from ffd.plugins.secrets.stored import SECRETS, SecretId, StoredSecret, decode, decrypt, record_key, split_key
 from ffd.plugins.secrets.values import value_warning
+from ffd.plugins.support.concurrency import to_completion
 from ffd.protocol.secret_shapes import SECRET_BYTES, KeyRotation, SecretList, SecretPage
 
 PROJECT_SECRETS_COUNT = 1_000  # for each top-level project with its subprojects, so that teams do not share the limit
@@ -67,10 +68,10 @@ class ProjectSecrets:
                 _refuse_others_value(access, wanted, view[key], hint)
             # Create the key file only for the first secret. Later, a missing file was lost, and must be restored.
             if not view:
-                await _to_completion(anyio.to_thread.run_sync(key_file.create_if_missing))
+                await to_completion(anyio.to_thread.run_sync(key_file.create_if_missing))
             keyring = await anyio.to_thread.run_sync(key_file.read)
             secret = StoredSecret(keyring.encrypt(value, key), access.principal.name, time.time_ns() // 1_000_000)
-            await _to_completion(_write(access, wanted, msgspec.msgpack.encode(secret)))
+            await to_completion(_write(access, wanted, msgspec.msgpack.encode(secret)))
         warnings = [value_warning(name, value)]
         if not mine and record_key(wanted.project, name, access.principal.name) in view:
             warnings.append(f"your own runs still get your personal {name}; `ffd secret rm {name} --mine` deletes it")
@@ -99,7 +100,7 @@ class ProjectSecrets:
             if not owner and not force:
                 hint = "add --yes to delete it for everyone, or --mine to delete your personal one"
                 _refuse_others_value(access, wanted, record, hint)
-            await _to_completion(_write(access, wanted, None))
+            await to_completion(_write(access, wanted, None))
         return _page(key, decode(record))
 
     async def page(self, access: Access, project: str = "", after: str = "", *, mine: bool = False) -> SecretList:
@@ -141,14 +142,14 @@ class ProjectSecrets:
         async with self._writing:
             view, key_file = await access.engine.records().cached(SECRETS), access.engine.secret_keys
             if key_file.is_generated:
-                await _to_completion(anyio.to_thread.run_sync(key_file.add_key))
+                await to_completion(anyio.to_thread.run_sync(key_file.add_key))
             keyring = await anyio.to_thread.run_sync(key_file.read)
             everything = [*view.items(), *await _all_run_secrets(access.engine.records())]
             outdated = [item for item in everything if decode(item[1]).sealed.key_id != keyring.current_id]
             count = 0
             for start in range(0, len(outdated) or 1, ROTATION_BATCH_COUNT):  # at least once, for the audit entry
                 changes = _reencrypted(keyring, outdated[start : start + ROTATION_BATCH_COUNT])
-                await _to_completion(access.write(changes, detail=f"key={keyring.current_id} secrets={len(changes)}"))
+                await to_completion(access.write(changes, detail=f"key={keyring.current_id} secrets={len(changes)}"))
                 count += len(changes)
         return KeyRotation(keyring.current_id, str(key_file.path), count, len(outdated) - count)
 
@@ -249,13 +250,3 @@ def _reencrypted(keyring: Keyring, records: list[tuple[str, bytes]]) -> Changes:
             secret = msgspec.structs.replace(secret, sealed=keyring.encrypt(value, context))
             changes[key] = msgspec.msgpack.encode(secret)
     return changes
-
-
-async def _to_completion(write: Awaitable[None]) -> None:
-    """Wait for a write even if the request is cancelled. The write goes ahead, so the caller must keep its lock."""
-    task = asyncio.ensure_future(write)
-    try:
-        await asyncio.shield(task)
-    finally:
-        with anyio.CancelScope(shield=True):
-            await asyncio.wait([task])

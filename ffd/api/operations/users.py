@@ -9,7 +9,6 @@ import shlex
 import time
 from contextlib import suppress
 
-import anyio
 import msgspec
 from msgspec.structs import replace
 
@@ -23,6 +22,7 @@ from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.plugins.ports import Auth, ListQuery
 from ffd.plugins.secrets import stored
+from ffd.plugins.support.concurrency import to_completion
 from ffd.protocol.role_shapes import RoleBinding, UserPage
 
 LIST_COUNT = 1_000  # schedules and workflows in a response, each
@@ -65,12 +65,7 @@ class Users:
                 return False
             changes = {identities.user_key(BLOCKED, name): msgspec.json.encode(block) if block else None}
             # The write goes ahead even if the request is cancelled, so hold the lock until the cached view shows it.
-            write = asyncio.ensure_future(access.write(changes, target=f"user:{name}"))
-            try:
-                await asyncio.shield(write)
-            finally:
-                with anyio.CancelScope(shield=True):
-                    await asyncio.wait([write])
+            await to_completion(access.write(changes, target=f"user:{name}"))
         return True
 
     async def _page(self, access: Access, name: str) -> UserPage:

@@ -24,7 +24,7 @@ from ffd.cli import exit_codes
 from ffd.cli.refs import ROLE_PATTERN, TARGET, Target, pinned, with_rank
 from ffd.cli.session import ClientCommand, Session, is_in_foreground, pass_session
 from ffd.display import terminal
-from ffd.errors import only_error
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
 if TYPE_CHECKING:
@@ -123,21 +123,18 @@ async def run_command(client: Client, first: pb.ExecRequest, has_input: bool) ->
         await send.send(pb.ExecRequest(close_input=True))
 
     handled = (*STOP_SIGNALS, signal.SIGWINCH) if has_terminal else ()
-    try:
-        with (
-            send,
-            requests,
-            anyio.open_signal_receiver(*handled) as signals,
-            raw_terminal() if has_terminal else nullcontext(),
-        ):
-            async with anyio.create_task_group() as group:
-                group.start_soon(handle_signals, signals)
-                if not first.close_input:
-                    group.start_soon(send_input)
-                await client._exec(first, requests, printer.show)
-                group.cancel_scope.cancel()
-    except BaseExceptionGroup as errors:
-        raise only_error(errors) from None
+    with (
+        send,
+        requests,
+        anyio.open_signal_receiver(*handled) as signals,
+        raw_terminal() if has_terminal else nullcontext(),
+    ):
+        async with unwrapped_task_group() as group:
+            group.start_soon(handle_signals, signals)
+            if not first.close_input:
+                group.start_soon(send_input)
+            await client._exec(first, requests, printer.show)
+            group.cancel_scope.cancel()
     return 128 + received if received else printer.exit_code()
 
 

@@ -18,7 +18,8 @@ from ffd.cli.refs import ROLE_PATTERN, TARGET, Target, say_whose
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.core.model import TERMINAL
 from ffd.display import terminal
-from ffd.errors import FfdError, Refusal, Unavailable, only_error
+from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
 if TYPE_CHECKING:
@@ -105,14 +106,12 @@ class _Forwarder:
         address = f"{HOST}:{listener.getsockname()[1]}"
         output.write(terminal.cell(f"forwarding {address} to port {self._port} of {self._found.name}") + "\n")
         try:
-            async with anyio.create_task_group() as group:
+            async with unwrapped_task_group() as group:
                 group.start_soon(self._accept, listener, group)
                 while not (state := await self._final_state()):
                     await anyio.sleep(POLL_S)
                 terminal.say(f"stopped forwarding: {self._found.name} has finished ({state})")
                 group.cancel_scope.cancel()
-        except BaseExceptionGroup as errors:
-            raise only_error(errors) from None
         finally:
             listener.close()
 

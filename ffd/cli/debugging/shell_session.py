@@ -19,7 +19,8 @@ from ffd.cli.debugging.exec import READ_BYTES, STOP_SIGNALS, in_thread, raw_term
 from ffd.core.model import TERMINAL
 from ffd.display import explanation, terminal
 from ffd.display.log_excerpt import excerpt_lines
-from ffd.errors import FfdError, Refusal, Unavailable, only_error
+from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.runner.shell import COMMAND, DETACHED, DISCONNECTED, ENDED, TAKEN_OVER
 
@@ -194,13 +195,11 @@ class ShellSession:
         self._client._outlast_failovers(is_enabled=False)  # In raw mode, ctrl+c could not end a long wait.
         try:
             with send, requests, anyio.open_signal_receiver(*STOP_SIGNALS, signal.SIGWINCH) as signals, raw_terminal():
-                async with anyio.create_task_group() as group:
+                async with unwrapped_task_group() as group:
                     group.start_soon(handle_signals, signals)
                     group.start_soon(send_keys)
                     await self._client._exec(first, requests, show, is_resumable=True)
                     group.cancel_scope.cancel()
-        except BaseExceptionGroup as errors:
-            raise only_error(errors) from None
         finally:
             self._client._outlast_failovers()
             if self._shown_bytes > shown_bytes:

@@ -18,7 +18,8 @@ from ffd.cli.debugging.exec import READ_BYTES, in_thread, read_input, write_all
 from ffd.cli.debugging.port_forward import POLL_S, final_state
 from ffd.cli.debugging.ssh_channels import Channel, CommandChannel, PortChannel
 from ffd.display import terminal
-from ffd.errors import FfdError, Refusal, only_error
+from ffd.errors import FfdError, Refusal
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
 if TYPE_CHECKING:
@@ -44,18 +45,15 @@ async def serve(client: Client, found: pb.PortForwardResponse) -> int:
         with suppress(OSError):
             stdio_end.shutdown(socket.SHUT_WR)
 
-    try:
-        with stdio_end:
-            async with anyio.create_task_group() as group:
-                server = TaskServer(client, found, group)
-                group.start_soon(server.run, server_end)
-                group.start_soon(copy_input)
-                with suppress(OSError):  # ssh has gone.
-                    while data := await loop.sock_recv(stdio_end, READ_BYTES):
-                        await in_thread(write_all, 1, data)
-                group.cancel_scope.cancel()
-    except BaseExceptionGroup as errors:
-        raise only_error(errors) from None
+    with stdio_end:
+        async with unwrapped_task_group() as group:
+            server = TaskServer(client, found, group)
+            group.start_soon(server.run, server_end)
+            group.start_soon(copy_input)
+            with suppress(OSError):  # ssh has gone.
+                while data := await loop.sock_recv(stdio_end, READ_BYTES):
+                    await in_thread(write_all, 1, data)
+            group.cancel_scope.cancel()
     return server.exit_code
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from ffd.cli.lifecycle import embedded
-from ffd.errors import only_error
+from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.portable.contexts import Config, Value
 
 if TYPE_CHECKING:
@@ -27,13 +27,10 @@ async def serve_current_state(config: Config) -> AsyncIterator[Config]:
     """
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:
         link = f"{directory}/ffd.sock"
-        try:
-            async with anyio.create_task_group() as group:
-                await group.start(_keep_link_current, config, link)
-                yield config._replace(address=Value(f"unix:{link}"))
-                group.cancel_scope.cancel()
-        except BaseExceptionGroup as errors:
-            raise only_error(errors) from None
+        async with unwrapped_task_group() as group:
+            await group.start(_keep_link_current, config, link)
+            yield config._replace(address=Value(f"unix:{link}"))
+            group.cancel_scope.cancel()
 
 
 async def _keep_link_current(config: Config, link: str, task_status: TaskStatus[None]) -> None:
