@@ -27,6 +27,7 @@ from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.ports import LogStore
 from ffd.plugins.runtime.log_truncation import Log, LogSpace
+from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.plugins.support.file_io import Disk
 
 GAP = b"\n[ffd] lines may be missing here: the sidecar could not keep them\n"
@@ -100,7 +101,7 @@ class LogReceiver:
     def expect(self, key: Key) -> None:
         """Accept batches for a replica until `finish` is called."""
         if key not in self._logs:
-            self._logs[key] = OpenLog(key, Log(f"{self._root}/{key[0].replica_path(key[1])}.log", _now_ms()))
+            self._logs[key] = OpenLog(key, Log(f"{self._root}/{key[0].replica_path(key[1])}.log", now_ms()))
 
     def add_note(self, key: Key, text: bytes) -> None:
         """Add lines after the next batch that does not end within a line, or when the log is complete."""
@@ -119,9 +120,9 @@ class LogReceiver:
         A replica thus counts as idle only for as long as it was seen to be silent. The unseen time is rounded up to
         seconds, so that the idle timer is not set again and again for a moment later.
         """
-        log, now_ms = self._logs[key], _now_ms()
-        unseen_s = math.ceil((now_ms - log.reported_at_ms) / 1000)
-        return now_ms if unseen_s > 2 * MAX_WAIT_S else min(now_ms, log.active_at_ms + 1000 * unseen_s)
+        log, at_ms = self._logs[key], now_ms()
+        unseen_s = math.ceil((at_ms - log.reported_at_ms) / 1000)
+        return at_ms if unseen_s > 2 * MAX_WAIT_S else min(at_ms, log.active_at_ms + 1000 * unseen_s)
 
     # --------------------------------------------------------------------------------------------------------- batches
 
@@ -130,7 +131,7 @@ class LogReceiver:
         log = self._logs.get(key)
         if log is None:
             raise closed_error()
-        log.reported_at_ms = _now_ms()
+        log.reported_at_ms = now_ms()
         log.active_at_ms = max(0, log.reported_at_ms - batch.silent_ms)
         async with log.lock:
             try:
@@ -157,7 +158,7 @@ class LogReceiver:
             await self._close(log, b"")
         elif log.notes and data[-1:] in (b"", b"\n", b"\r"):
             notes = log.notes
-            await self._insert(log, log.next_offset, notes, _now_ms())
+            await self._insert(log, log.next_offset, notes, now_ms())
             log.notes = log.notes[len(notes) :]
 
     def _receipt(self, next_offset: int, batch: LogBatch) -> LogReceipt:
@@ -193,7 +194,7 @@ class LogReceiver:
                 if not log.position.is_closed:
                     await self._close(log, ending)
                 elif log.notes:
-                    await self._append(log, log.notes, _now_ms())
+                    await self._append(log, log.notes, now_ms())
             finally:
                 if self._hand_over is not None:
                     await self._hand_over.finish_collecting(*key)
@@ -201,7 +202,7 @@ class LogReceiver:
     async def _close(self, log: OpenLog, ending: bytes) -> None:
         """Complete a log, and put it within reach of the next leader, because its sender will now exit."""
         if ending or log.notes:
-            await self._append(log, ending + log.notes, _now_ms())
+            await self._append(log, ending + log.notes, now_ms())
             log.notes = b""
         await self._save_position(log, log.position._replace(is_closed=1))
         if self._hand_over is not None:
@@ -221,10 +222,10 @@ class LogReceiver:
         elif log.size_bytes < log.position.stored_offset:  # A daemon crashed while it marked a gap.
             await self._mark_gap(log, log.position.output_offset)
         elif not log.size_bytes:  # Create the file even if the replica never prints anything.
-            await self._store.write(*log.key, b"", _now_ms())
+            await self._store.write(*log.key, b"", now_ms())
 
     async def _mark_gap(self, log: OpenLog, output_offset: int) -> None:
-        await self._insert(log, output_offset, GAP, log.active_at_ms or _now_ms())
+        await self._insert(log, output_offset, GAP, log.active_at_ms or now_ms())
 
     async def _insert(self, log: OpenLog, output_offset: int, text: bytes, at_ms: int) -> None:
         """Add `text` before the output's byte `output_offset`. Save the position first, so `text` never counts."""
@@ -259,7 +260,3 @@ def _read_position(path: str) -> Position:
 def _write_position(path: str, position: Position) -> None:
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
     replace_file(path, b"%d %d %d\n" % position, durable=not position.is_closed)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -36,6 +36,7 @@ import msgspec
 from ffd.host.atomic_file import replace_file
 from ffd.host.free_space import read_free_space
 from ffd.plugins.runtime.sparse_files import punch_hole
+from ffd.plugins.runtime.wall_clock import now_ms
 
 MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5
 CHECKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.
@@ -125,7 +126,7 @@ class LogSpace:
     def check(self, log: Log) -> int:
         """Truncate a log if necessary, and add its size to its timestamp index. Return by how much it has grown."""
         growth = self.enforce_limit(log)
-        at_ms = _now_ms()  # Read the clock after the size, so that all of those bytes predate the timestamp.
+        at_ms = now_ms()  # Read the clock after the size, so that all of those bytes predate the timestamp.
         is_due = log.size_bytes != log.noted_bytes and at_ms - log.noted_at_ms >= INDEX_INTERVAL_MS
         if is_due and record_timestamp(log.path, at_ms, log.size_bytes):
             log.noted_at_ms = at_ms
@@ -193,7 +194,7 @@ class LogTruncator:
 
     def watch(self, log: str, *, is_resumed: bool) -> None:
         """Monitor a log file until `unwatch` is called."""
-        self._logs[log] = Log(log, _now_ms(), is_resumed=is_resumed)
+        self._logs[log] = Log(log, now_ms(), is_resumed=is_resumed)
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._monitor())
 
@@ -223,10 +224,6 @@ class LogTruncator:
     def _check_all(self, logs: list[Log]) -> int:
         """Check each log, and return the largest number of bytes by which one has grown."""
         return max(map(self._space.check, logs))
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def record_timestamp(log: str, at_ms: int, size_bytes: int) -> bool:

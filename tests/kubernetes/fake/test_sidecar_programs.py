@@ -343,7 +343,7 @@ def test_a_replica_is_idle_only_for_as_long_as_it_was_seen_silent(
     receiver, now_ms = LogReceiver(FileLogs(tmp_path), f"{tmp_path}/runs", 1 << 30), 1_000_000
 
     def idle_ms(after_ms: int) -> int:
-        monkeypatch.setattr(log_receiver, "_now_ms", lambda: now_ms + after_ms)
+        monkeypatch.setattr(log_receiver, "now_ms", lambda: now_ms + after_ms)
         return now_ms + after_ms - receiver.active_at_ms(KEY)
 
     receiver.expect(KEY)

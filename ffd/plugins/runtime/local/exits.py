@@ -11,7 +11,6 @@ replica's processes have it open. A `key` is (attempt, rank).
 import asyncio
 import contextlib
 import signal
-import time
 from collections.abc import Callable
 
 import msgspec
@@ -27,6 +26,7 @@ from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage
 from ffd.plugins.runtime.lost_output import with_lost_output
 from ffd.plugins.runtime.stuck import EXIT_MESSAGE
+from ffd.plugins.runtime.wall_clock import now_ms
 
 RETRY_S = 0.25  # Delay before retrying after a temporary system error.
 
@@ -211,7 +211,3 @@ class Exits:
 
     async def close(self) -> None:
         await self._orphan_killer.close()
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -37,6 +37,7 @@ from ffd.core.model import AttemptId
 from ffd.core.packed_env import artifact_variable, image_id, inherits_env
 from ffd.core.spec import WHOLE_MILLIS
 from ffd.errors import Refusal
+from ffd.host.atomic_file import replace_file
 from ffd.host.variables import BASIC_VARIABLES, LISTED_VARIABLES
 from ffd.plugins.runtime.artifact_wrapper import artifact_plan, sdk_check_env, wrapper_command
 from ffd.plugins.runtime.gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
@@ -52,7 +53,7 @@ from ffd.plugins.runtime.local.environment import (
 )
 from ffd.plugins.runtime.local.files import directories
 from ffd.plugins.runtime.local.files.directory_pool import DirectoryPool
-from ffd.plugins.runtime.local.files.inline_files import SharedFiles, write_atomically
+from ffd.plugins.runtime.local.files.inline_files import SharedFiles
 from ffd.plugins.runtime.local.files.secret_files import read_secret
 from ffd.plugins.runtime.local.host.machine import Devices
 from ffd.plugins.runtime.local.images import Images
@@ -521,7 +522,7 @@ def _write_script(launch: Launch, prefix: str) -> str:
     `torchrun` is prepended to the script: `run: train.py --steps 5` runs `torchrun train.py --steps 5`.
     """
     path = f"{prefix}.script"
-    write_atomically(path, shell_script(launch).encode())
+    replace_file(path, shell_script(launch).encode(), durable=False)
     return path
 
 
@@ -532,7 +533,7 @@ def _function_command(launch: Launch, host: HostContext, prefix: str, env: dict[
     """
     env["FFD_WITH_FILE"] = f"{prefix}.with.json"
     env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
-    write_atomically(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
+    replace_file(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_), durable=False)
     python = "torchrun" if launch.launcher == "torchrun" else "python3"
     return (python, f"{host.sdk.install(host.folders.root)}/ffd/sdk/start.py", launch.function)
 

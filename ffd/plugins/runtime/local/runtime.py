@@ -50,7 +50,7 @@ from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.container import ImageMissing, pass_gpus_to_container
 from ffd.plugins.runtime.local.exec_monitor import CONTAINER
 from ffd.plugins.runtime.local.exec_process import run_in_replica
-from ffd.plugins.runtime.local.exits import RETRY_S, Exits, now_ms
+from ffd.plugins.runtime.local.exits import RETRY_S, Exits
 from ffd.plugins.runtime.local.files.artifact_checks import find_stale_in_thread
 from ffd.plugins.runtime.local.files.cleanup import prune_path_records, remove_large_inputs
 from ffd.plugins.runtime.local.files.directory_pool import DirectoryPool
@@ -79,6 +79,7 @@ from ffd.plugins.runtime.local.stuck_replicas import StuckReplicas
 from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
 from ffd.plugins.runtime.local.visible_gpus import UUIDS, VARIABLE, GpuVisibility
 from ffd.plugins.runtime.log_truncation import LogTruncator
+from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.plugins.support.local_capabilities import local_capabilities
 from ffd.plugins.support.pretend import parse_pretend
 from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings

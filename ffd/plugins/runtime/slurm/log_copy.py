@@ -5,7 +5,6 @@ bytes come from the worker while it is connected, because other machines may see
 """
 
 import os
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
@@ -13,6 +12,7 @@ from ffd.host.atomic_file import replace_file
 from ffd.plugins.runtime.log_truncation import Log, LogSpace, dropped_range
 from ffd.plugins.runtime.slurm.protocol import Key
 from ffd.plugins.runtime.sparse_files import punch_hole
+from ffd.plugins.runtime.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from ffd.plugins.runtime.log_receiver import OffsetLogs
@@ -49,9 +49,9 @@ class LogCopies:
         prefix = self.path(key).removesuffix(".log")
         if key not in self._logs:
             if not os.path.exists(f"{prefix}.log"):
-                await self._store.write(*key, b"", _now_ms(), 0)
+                await self._store.write(*key, b"", now_ms(), 0)
             copied_bytes = os.path.getsize(f"{prefix}.log")
-            self._logs[key] = Log(f"{prefix}.log", _now_ms(), size_bytes=copied_bytes, is_resumed=copied_bytes > 0)
+            self._logs[key] = Log(f"{prefix}.log", now_ms(), size_bytes=copied_bytes, is_resumed=copied_bytes > 0)
         log = self._logs[key]
         while (offset := log.size_bytes) < size_bytes:
             begin, data = await source(key, offset)
@@ -61,7 +61,7 @@ class LogCopies:
                 start = min(dropped_range(prefix)[0] or offset, offset)
                 replace_file(f"{prefix}.dropped", f"{start} {begin}".encode(), durable=False)
                 punch_hole(log.path, start, begin)
-            await self._store.write(*key, data, _now_ms(), begin)
+            await self._store.write(*key, data, now_ms(), begin)
             self._space.check(log)
             log.size_bytes = begin + len(data)
 
@@ -70,7 +70,3 @@ class LogCopies:
 
     def finish(self, key: Key) -> None:
         self._logs.pop(key, None)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -37,6 +37,7 @@ from ffd.plugins.runtime.slurm.log_copy import LogCopies, read_log
 from ffd.plugins.runtime.slurm.preparations import Preparations
 from ffd.plugins.runtime.slurm.protocol import Key
 from ffd.plugins.runtime.slurm.workers import Worker, on_shared_disk
+from ffd.plugins.runtime.wall_clock import now_ms
 
 NOWHERE = ""
 WHOLE_LOG = 1 << 62  # more than any log's size
@@ -150,7 +151,7 @@ class Replicas:
             return
         except Unstartable as error:
             for key in new:
-                self._report(LaunchFailed(*key, "error", str(error), _now_ms()))
+                self._report(LaunchFailed(*key, "error", str(error), now_ms()))
             return
         self._place(new)
         by_worker: dict[Worker, list[int]] = defaultdict(list)
@@ -164,7 +165,7 @@ class Replicas:
             elif key in new and worker.is_ready and worker.other_version:
                 # The attempt was placed before an upgrade, which may have removed the scripts that this worker starts.
                 message = "ffd was upgraded before the task started"
-                self._end(ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms()))
+                self._end(ReplicaExited(*key, kind="preempted", message=message, at_ms=now_ms()))
             else:
                 worker.replicas.setdefault(key, launch.keeps_checkpoint)
                 by_worker[worker].append(key[1])
@@ -187,7 +188,7 @@ class Replicas:
                     self.launch(launch, credentials)
                 except OSError as error:
                     for rank in range(len(launch.places)):
-                        self._report(LaunchFailed(attempt, rank, "launch", f"cannot start: {error}", _now_ms()))
+                        self._report(LaunchFailed(attempt, rank, "launch", f"cannot start: {error}", now_ms()))
 
     def stop(self, attempt: AttemptId, ranks: Iterable[int], grace_ms: int, reason: str) -> None:
         self._waiting.pop(attempt, None)
@@ -292,7 +293,7 @@ class Replicas:
                 return
             worker.replicas.setdefault(key, False)
             self._starts.pop(key, None)
-            self._report(replace(report, at_ms=_now_ms()))
+            self._report(replace(report, at_ms=now_ms()))
 
     def _repeat_requests(self, worker: Worker) -> None:
         """Send a worker that has just connected whatever it may have missed."""
@@ -339,7 +340,7 @@ class Replicas:
 
     def _end(self, exited: ReplicaExited) -> None:
         key = exited.attempt, exited.rank
-        exited = self._exits.setdefault(key, replace(exited, at_ms=min(exited.at_ms or _now_ms(), _now_ms())))
+        exited = self._exits.setdefault(key, replace(exited, at_ms=min(exited.at_ms or now_ms(), now_ms())))
         self._drop(self.worker_of(key), key)
         self._report(exited)
 
@@ -361,14 +362,14 @@ def _left_by(worker: Worker, key: Key) -> ReplicaExited:
         return saved
     if worker.suspended_at_s:
         message = "Slurm suspended the job for longer than slurm.lost_after_ms allows"
-        return ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms())
+        return ReplicaExited(*key, kind="preempted", message=message, at_ms=now_ms())
     if (worker.has_notice and not worker.is_notice_late) or worker.is_released:
-        return ReplicaExited(*key, kind="preempted", message="Slurm ended the allocation", at_ms=_now_ms())
+        return ReplicaExited(*key, kind="preempted", message="Slurm ended the allocation", at_ms=now_ms())
     problem = "stopped answering" if worker.is_revoked else "ended unexpectedly"
     message = f"the worker on {worker.host} {problem}"
     if worker.last_output:
         message += f"; the job's slurm.out ends with: {worker.last_output}"
-    return ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms())
+    return ReplicaExited(*key, kind="node-lost", message=message, at_ms=now_ms())
 
 
 def _images(launch: Launch) -> list[str]:
@@ -379,7 +380,3 @@ def _without_worker(key: Key, node: str) -> ReplicaExited:
     if node == NOWHERE:
         return ReplicaExited(*key, message=NEVER_STARTED)
     return ReplicaExited(*key, kind="node-lost", message=f"the allocation of the node {node} has ended")
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -17,7 +17,6 @@ To *withdraw* a gang is to delete its unstarted pods without reporting their end
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -59,6 +58,7 @@ from ffd.plugins.runtime.kubernetes.pod_client import Pods
 from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.retries import Retries, for_each, gather_all
 from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins.runtime.wall_clock import now_ms
 
 _log = logging.getLogger(__name__)
 
@@ -330,7 +330,3 @@ class PodCreator:
         except (Refused, NoQuota) as error:
             _log.warning("cannot create the placeholder pod that prevents a stopped replica from starting: %s", error)
             self._tracker.on_pod(msgspec.convert(pod, Pod), True)
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -126,10 +126,10 @@ class SharedFiles:
                 self._record(path, origin, launch.attempt.workflow)
         if not os.path.exists(last_exit := self._last_exit_path(launch.attempt.workflow)):
             os.makedirs(os.path.dirname(last_exit), mode=0o700, exist_ok=True)
-            write_atomically(last_exit, b"")
+            replace_file(last_exit, b"", durable=False)
             os.utime(last_exit, (0, 0))  # No replica has exited yet.
         lease = Lease(launch.attempt, f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", digests)
-        write_atomically(f"{prefix}.files", msgspec.msgpack.encode(lease))
+        replace_file(f"{prefix}.files", msgspec.msgpack.encode(lease), durable=False)
         self._add(prefix, lease)
 
     def _needs_writing(self, attempt: AttemptId, path: str, content: bytes, digest: str) -> bool:
@@ -157,7 +157,7 @@ class SharedFiles:
         record = f"{self._record_path(path)}.item"
         if owner:
             os.makedirs(self._written_dir, mode=0o700, exist_ok=True)
-            write_atomically(record, os.fsencode(f"{owner} {digest}\n{path}\n"))
+            replace_file(record, os.fsencode(f"{owner} {digest}\n{path}\n"), durable=False)
         else:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(record)
@@ -239,7 +239,8 @@ class SharedFiles:
 
     def _record(self, path: str, origin: str, workflow: int) -> None:
         os.makedirs(self._written_dir, mode=0o700, exist_ok=True)
-        write_atomically(self._record_path(path), os.fsencode(f"{origin} {workflow} {_signature(path)}\n{path}\n"))
+        record = os.fsencode(f"{origin} {workflow} {_signature(path)}\n{path}\n")
+        replace_file(self._record_path(path), record, durable=False)
 
     def _record_path(self, path: str) -> str:
         return f"{self._written_dir}/{sha256(os.fsencode(path)).hexdigest()}"
@@ -301,11 +302,7 @@ def write_file(path: str, content: bytes, cwd: str) -> None:
     """Write one of a task's `files`, and create its parent directories."""
     try:
         os.makedirs(os.path.dirname(path), exist_ok=True)
-        write_atomically(path, content)
+        replace_file(path, content, durable=False)
     except (FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError) as error:
         name = os.path.relpath(path, os.path.realpath(cwd))
         raise Unstartable(f"files: cannot write {name}: {error.strerror}") from None
-
-
-def write_atomically(path: str, content: bytes) -> None:
-    replace_file(path, content, durable=False)

@@ -36,7 +36,7 @@ from ffd.plugins.runtime.lost_output import with_lost_output
 from ffd.plugins.runtime.slurm.protocol import TaskSettings
 from ffd.plugins.runtime.slurm.replicas import NEVER_STARTED
 from ffd.plugins.runtime.slurm.scripts.history import History, unknown_result
-from ffd.plugins.runtime.slurm.scripts.job_log import Disk, JobLog, now_ms
+from ffd.plugins.runtime.slurm.scripts.job_log import Disk, JobLog
 from ffd.plugins.runtime.slurm.scripts.output_files import Position, paths_of
 from ffd.plugins.runtime.slurm.scripts.poller import Followed, Poller
 from ffd.plugins.runtime.slurm.scripts.setup import Setup, set_up
@@ -45,6 +45,7 @@ from ffd.plugins.runtime.slurm.scripts.successors import outlasting_jobs, succes
 from ffd.plugins.runtime.slurm.scripts.turns import Turns
 from ffd.plugins.runtime.slurm.scripts.wrapper_client import ReadMetrics, SharedWrapper, Unpack
 from ffd.plugins.runtime.submitted_hook import note_edits_in_queue
+from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.portable.masker import mask_file
 
 RECORD = ".json"

@@ -16,6 +16,7 @@ from ffd.plugins.runtime.slurm.scripts.history import History
 from ffd.plugins.runtime.slurm.scripts.output_files import Position, paths_of, read_lines
 from ffd.plugins.runtime.slurm.scripts.successors import note_submitted
 from ffd.plugins.runtime.slurm.workers import on_shared_disk
+from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.portable.masker import log_masker
 from ffd.portable.progress_bars import BarThinner
 
@@ -123,7 +124,3 @@ class JobLog:
             self._positions[path] = position
             self._last_path = path
             chunks_count += 1
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
