@@ -7,6 +7,7 @@ remaining task, so following those dependencies always leads to a cycle.
 from collections.abc import Sequence
 
 from ffd.compiler.diagnostics import Diagnostics, Path
+from ffd.compiler.summary import layers
 from ffd.core.spec import Task
 
 _CYCLES_SHOWN = 10
@@ -17,7 +18,7 @@ def check_cycles(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None
     """Report an error for each independent dependency cycle. In the message, `a -> b` means that a depends on b."""
     if _is_sorted(tasks):
         return
-    blocked = _blocked_tasks(tasks)
+    blocked = {task.name for task in tasks} - layers(tasks).keys()  # in a cycle, or downstream of one
     if not blocked:
         return
     parents = {
@@ -41,26 +42,6 @@ def _is_sorted(tasks: Sequence[Task]) -> bool:
                 return False
         seen.add(task.name)
     return True
-
-
-def _blocked_tasks(tasks: Sequence[Task]) -> dict[str, bool]:
-    """Return the tasks that can never start because they are part of a cycle or downstream of one."""
-    waiting = {task.name: len(task.needs) for task in tasks}
-    children: dict[str, list[str]] = {}
-    for task in tasks:
-        for need in task.needs:
-            children.setdefault(need.task, []).append(task.name)
-            if need.task not in waiting:
-                waiting[task.name] -= 1
-    ready = [name for name, count in waiting.items() if count == 0]
-    while ready:
-        name = ready.pop()
-        del waiting[name]
-        for child in children.get(name, ()):
-            waiting[child] -= 1
-            if waiting[child] == 0:
-                ready.append(child)
-    return dict.fromkeys(waiting, True)
 
 
 def _find_cycle(start: str, parents: dict[str, list[str]], seen: set[str]) -> list[str]:

@@ -1,5 +1,7 @@
 """Compute workflow statistics, such as task and GPU counts, for `ffd explain` and `ffd graph`."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from ffd.core.expr import ExprError, Scope, compile_expr, evaluate
@@ -73,10 +75,11 @@ def items_count(task: Task) -> int | None:
         return None
 
 
-def layers(tasks: tuple[Task, ...]) -> dict[str, int]:
+def layers(tasks: Sequence[Task]) -> dict[str, int]:
     """Return each task's depth in the dependency graph. A task without dependencies has depth 0.
 
-    The result is in topological order and follows the file order where possible.
+    The result is in topological order and follows the file order where possible. It lacks the tasks that are in a
+    cycle or downstream of one.
     """
     by_name = {task.name: task for task in tasks}
     in_degree = {task.name: sum(1 for need in task.needs if need.task in by_name) for task in tasks}
