@@ -17,7 +17,7 @@ import asyncio
 import hashlib
 import re
 from collections import Counter
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from functools import cached_property
 from typing import NamedTuple
@@ -30,10 +30,11 @@ import msgspec
 from ffd.daemon.blob_space import BlobSpace
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.write_path.blob_grants import UploadGrants
-from ffd.errors import PluginError, Refusal, Unavailable, only_error
+from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.blobs.direct import SignsTransfers
 from ffd.plugins.interfaces.blob_store import BlobInfo
 from ffd.plugins.interfaces.records import Records
+from ffd.plugins.support.concurrency import for_each
 from ffd.protocol.shapes import StoragePage
 
 PREFIX = "projects/"
@@ -166,7 +167,7 @@ class StoredProjectBlobs:
                 missing.append(digest)
 
         async with self._using_all(project, digests := list(digests)):
-            await _for_each(digests, look_up)
+            await for_each(look_up, digests, CHECKS_COUNT)
         return missing
 
     async def _signer(self) -> SignsTransfers | None:
@@ -408,7 +409,7 @@ class StoredProjectBlobs:
             if await self._records.get(key) is not None:
                 found.add(key)
 
-        await _for_each(keys, look_up)
+        await for_each(look_up, keys, CHECKS_COUNT)
         return found
 
     @asynccontextmanager
@@ -464,24 +465,6 @@ def _check_size(size: int) -> None:
             field="blob_bytes",
             hint="split the data into chunks, and list them in a manifest",
         )
-
-
-async def _for_each(names: Iterable[str], work: Callable[[str], Awaitable[object]]) -> None:
-    """Call `work` for each name, `CHECKS_COUNT` at once, and stop at the first error."""
-    pending = list(names)
-
-    async def run() -> None:
-        while pending:
-            await work(pending.pop())
-
-    if len(pending) == 1:
-        await run()
-    try:
-        async with anyio.create_task_group() as group:
-            for _ in range(min(CHECKS_COUNT, len(pending))):
-                group.start_soon(run)
-    except BaseExceptionGroup as raised:
-        raise only_error(raised) from None
 
 
 async def _verified(data: AsyncIterable[bytes], digest: str, size: int) -> AsyncIterator[bytes]:
