@@ -9,6 +9,7 @@ import codecs
 import errno
 import os
 import stat
+import time
 from typing import Any
 
 import msgspec
@@ -328,3 +329,8 @@ def exit_time_ms(report: AnyReport) -> int:
     if isinstance(report, ReplicaExited):
         return report.at_ms
     return 0
+
+
+def now_ms() -> int:
+    """Return the time with which the runtimes stamp their reports and logs."""
+    return time.time_ns() // 1_000_000

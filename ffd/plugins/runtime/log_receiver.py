@@ -26,8 +26,8 @@ from ffd.host.atomic_file import replace_file
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.ports import LogStore
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.log_truncation import Log, LogSpace
-from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.plugins.support.file_io import Disk
 
 GAP = b"\n[ffd] lines may be missing here: the sidecar could not keep them\n"

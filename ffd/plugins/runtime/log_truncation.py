@@ -35,8 +35,8 @@ import msgspec
 
 from ffd.host.atomic_file import replace_file
 from ffd.host.free_space import read_free_space
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.sparse_files import punch_hole
-from ffd.plugins.runtime.wall_clock import now_ms
 
 MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5
 CHECKS_PER_FILL = 8  # Number of checks in the time that the fastest log needs to reach the limit.

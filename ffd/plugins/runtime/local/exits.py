@@ -18,6 +18,7 @@ import msgspec
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.plugins.runtime import exit_report
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
 from ffd.plugins.runtime.local.prepare import STOP
@@ -26,7 +27,6 @@ from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.supervisor_client import SupervisorMessage
 from ffd.plugins.runtime.lost_output import with_lost_output
 from ffd.plugins.runtime.stuck import EXIT_MESSAGE
-from ffd.plugins.runtime.wall_clock import now_ms
 
 RETRY_S = 0.25  # Delay before retrying after a temporary system error.
 

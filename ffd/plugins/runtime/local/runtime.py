@@ -44,6 +44,7 @@ from ffd.plugins.interfaces.use_samples import ReplicaSample
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.replica_access import Command, Connection, Process, not_running
 from ffd.plugins.runtime import exit_report
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.gang_roles import replica_ranks
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
@@ -79,7 +80,6 @@ from ffd.plugins.runtime.local.stuck_replicas import StuckReplicas
 from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
 from ffd.plugins.runtime.local.visible_gpus import UUIDS, VARIABLE, GpuVisibility
 from ffd.plugins.runtime.log_truncation import LogTruncator
-from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.plugins.support.local_capabilities import local_capabilities
 from ffd.plugins.support.pretend import parse_pretend
 from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings

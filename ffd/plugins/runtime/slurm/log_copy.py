@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from ffd.host.atomic_file import replace_file
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.log_truncation import Log, LogSpace, dropped_range
 from ffd.plugins.runtime.slurm.protocol import Key
 from ffd.plugins.runtime.sparse_files import punch_hole
-from ffd.plugins.runtime.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from ffd.plugins.runtime.log_receiver import OffsetLogs

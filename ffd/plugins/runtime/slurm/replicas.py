@@ -24,6 +24,7 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import FfdError
 from ffd.plugins.ports import Credentials, Found
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.gang_roles import port_count
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local.files.inline_files import FileInUse
@@ -37,7 +38,6 @@ from ffd.plugins.runtime.slurm.log_copy import LogCopies, read_log
 from ffd.plugins.runtime.slurm.preparations import Preparations
 from ffd.plugins.runtime.slurm.protocol import Key
 from ffd.plugins.runtime.slurm.workers import Worker, on_shared_disk
-from ffd.plugins.runtime.wall_clock import now_ms
 
 NOWHERE = ""
 WHOLE_LOG = 1 << 62  # more than any log's size

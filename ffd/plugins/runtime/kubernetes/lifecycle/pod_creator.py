@@ -28,6 +28,7 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, LaunchFailed
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Credentials
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
 from ffd.plugins.runtime.kubernetes.capacity.resource_quota import QUEUED, QuotaLine
 from ffd.plugins.runtime.kubernetes.claims.requests import DeviceRequests
@@ -58,7 +59,6 @@ from ffd.plugins.runtime.kubernetes.pod_client import Pods
 from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.retries import Retries, for_each, gather_all
 from ffd.plugins.runtime.launch import Unstartable
-from ffd.plugins.runtime.wall_clock import now_ms
 
 _log = logging.getLogger(__name__)
 

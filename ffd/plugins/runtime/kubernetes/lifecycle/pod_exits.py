@@ -27,6 +27,7 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.errors import FfdError
 from ffd.plugins.ports import LogStore
+from ffd.plugins.runtime.exit_report import now_ms
 from ffd.plugins.runtime.kubernetes.lifecycle.late_starts import LateStarts
 from ffd.plugins.runtime.kubernetes.lifecycle.pod_creator import Tracker
 from ffd.plugins.runtime.kubernetes.lifecycle.pod_stopper import PodStopper
@@ -34,7 +35,6 @@ from ffd.plugins.runtime.kubernetes.manifest.pod_layout import ROLE
 from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.streams.pod_logs import PodLogs
 from ffd.plugins.runtime.lost_output import with_lost_output
-from ffd.plugins.runtime.wall_clock import now_ms
 
 
 class _EndingGang:

@@ -29,7 +29,7 @@ from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.submitted import doubt_about_edits, find_edits
 from ffd.host.submitted.hook import older_text_notice
 from ffd.plugins.ports import Credentials
-from ffd.plugins.runtime.exit_report import Exit, collect_journal, exit_report
+from ffd.plugins.runtime.exit_report import Exit, collect_journal, exit_report, now_ms
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local.prepare import replica_path
 from ffd.plugins.runtime.lost_output import with_lost_output
@@ -45,7 +45,6 @@ from ffd.plugins.runtime.slurm.scripts.successors import outlasting_jobs, succes
 from ffd.plugins.runtime.slurm.scripts.turns import Turns
 from ffd.plugins.runtime.slurm.scripts.wrapper_client import ReadMetrics, SharedWrapper, Unpack
 from ffd.plugins.runtime.submitted_hook import note_edits_in_queue
-from ffd.plugins.runtime.wall_clock import now_ms
 from ffd.portable.masker import mask_file
 
 RECORD = ".json"
