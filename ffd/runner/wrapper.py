@@ -167,12 +167,12 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     if in_place and not in_place.prepare():
         _pass_on_outputs(setup, output, [], has_succeeded=False)
         return 1
-    registers = in_place is not None and in_place.registers
-    run_program = partial(_run, setup, program, command, artifacts, registers, failure_store, redirections)
+    has_files = in_place is not None and in_place.has_files
+    run_program = partial(_run, setup, program, command, artifacts, has_files, failure_store, redirections)
     with progress.watching(), reporting_checkpoints(setup) as report_after_stop:
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
 
-    if registers and was_stopped:
+    if in_place and in_place.registers and was_stopped:
         code = -signal.SIGTERM  # Even if the program exited with 0, its artifacts may be incomplete.
     has_failed_to_register = code == 0 and in_place is not None and not in_place.finish()
     if has_failed_to_register:
@@ -416,14 +416,14 @@ def _run(
     program: str,
     command: Sequence[str],
     artifacts: list[Artifact],
-    registers: bool,
+    has_files: bool,
     failure_store: FailureStore,
     redirections: Sequence[tuple[int, int, int]],
 ) -> tuple[int, bool]:
     """Run the program once. Return its exit code, and whether it was asked to stop.
 
-    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`. `registers` says
-    whether the program has artifacts besides the stored `artifacts`.
+    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`. `has_files` says
+    whether the program writes artifacts besides the stored `artifacts`.
 
     Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
     stopped program that outlasts its grace period.
@@ -440,7 +440,7 @@ def _run(
 
     with failure_store.watching(processes, artifacts):
         code = _wait_for_program(pid, processes, signals)
-    has_artifacts = (registers or bool(artifacts)) and code == 0 and not signals.was_stopped
+    has_artifacts = (has_files or bool(artifacts)) and code == 0 and not signals.was_stopped
     wait_for_filters(has_artifacts)  # Commands such as `tee` may still be writing the program's output.
 
     # From now on, a first SIGTERM interrupts the wrapper. A second one, which a pod gets from the kubelet, must not:

@@ -51,7 +51,7 @@ def test_inputs_are_fetched_once(daemon: Daemon, task: Task) -> None:
     assert session.wait(session.inputs()) is first
     assert first.outputs == {"tokenize": {"rows": [1, 2, 3], "size": 7}}
     assert first.params == {"lr": 0.1}
-    assert (first.workflow, first.handle, first.project, first.checkpoint) == (42, "demo.1", "team/demo", "")
+    assert (first.workflow, first.handle, first.checkpoint) == (42, "demo.1", "")
     assert daemon.count("GetInputs") == 1
 
 

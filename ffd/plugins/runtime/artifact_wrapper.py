@@ -43,9 +43,10 @@ def writing_ranks(launch: Launch) -> int:
 
 def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan | None:
     """Return the plan, or None if there is nothing to do. `runtime_fields` has `volumes`, and overrides the others."""
-    places = declared_places(launch)
-    uris = {name: location for name, location in places.items() if SCHEME.match(location)}
-    paths = {name: launch.split_variables(artifact_variable(name)) for name in places if name not in uris}
+    places = {
+        name: [location] if SCHEME.match(location) else launch.split_variables(artifact_variable(name))
+        for name, location in declared_places(launch).items()
+    }
     inputs = launch.inputs
     if (volumes := runtime_fields["volumes"]) is not None:
         mounts = tuple(f"{volume.rstrip('/')}/" for volume in volumes)
@@ -58,7 +59,7 @@ def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan 
     notes = notes[:MAX_NOTES]
     if len(inputs) > len(checked):
         notes.append(f"verified only the first {len(checked)} of {len(inputs)} input artifacts")
-    directories = {name: each for name, each in launch.artifact_directories.items() if name in paths}
+    directories = {name: each for name, each in launch.artifact_directories.items() if name in places}
     plan = ArtifactPlan(
         idle_s=launch.idle_ms / 1000,
         lead_rank=launch.lead_rank,
@@ -66,14 +67,13 @@ def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan 
         inputs=msgspec.convert(msgspec.to_builtins(checked), list[Input]),
         notes=notes,
         watches_inputs=launch.watches_inputs,
-        uris=uris,
-        paths=paths,
+        places=places,
         work_digest=launch.work_digest,
         directories=msgspec.to_builtins(directories),
         ranks=writing_ranks(launch),
         private_root="",
         sharing_group=launch.sharing_group,
-        shared_names=[name for name in paths if launch.sharing_group and may_be_directory("".join(paths[name]))],
+        shared_names=[name for name in places if launch.sharing_group and may_be_directory("".join(places[name]))],
         items_dir="",
         run_dirs=msgspec.to_builtins(launch.upstream_run_dirs),
         run_depth=len(launch.run_subdir.split("/")) if launch.run_subdir else 0,
@@ -83,7 +83,7 @@ def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan 
 
 def wrapper_command(command: Sequence[str], python: str, sdk: str) -> tuple[str, ...]:
     """Return the command that runs `command` in the artifact wrapper. It needs the plan's `staging.plan_variables`."""
-    return (python, "-I", "-S", "-c", START.format("main"), sdk, *command)
+    return (python, "-I", "-S", "-Xutf8", "-c", START.format("main"), sdk, *command)
 
 
 def sdk_check_env(launch: Launch, runtime_fields: ArtifactPlan, python: str, sdk: str) -> dict[str, str]:
@@ -95,7 +95,7 @@ def sdk_check_env(launch: Launch, runtime_fields: ArtifactPlan, python: str, sdk
         return {}
     rewritten = {each.path: (each.size, each.sha256) for each in launch.rewritten_artifacts}
     plan = runtime_fields | ArtifactPlan(idle_s=launch.idle_ms / 1000, lead_rank=launch.lead_rank, rewritten=rewritten)
-    arguments = shlex.join(("-I", "-S", "-c", START.format("check_input"), sdk, json.dumps(plan)))
+    arguments = shlex.join(("-I", "-S", "-Xutf8", "-c", START.format("check_input"), sdk, json.dumps(plan)))
     return {
         "FFD_CHECK_ARTIFACTS": f'exec {python} {arguments} "$@"',
         "FFD_UPSTREAM_ARTIFACTS": ",".join(launch.upstream_artifacts),

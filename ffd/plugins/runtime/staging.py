@@ -145,7 +145,7 @@ def wrap(
         plan["stored_on_failure"] = staging.stored_on_failure
         plan["grace_s"], plan["upload_s"] = launch.grace_ms / 1000, staging.upload_ms / 1000
     start = START.format(features=wrapper_features(launch), prelude=prelude)
-    return (python, "-I", "-S", "-c", start, sdk, *command), plan_variables(plan)
+    return (python, "-I", "-S", "-Xutf8", "-c", start, sdk, *command), plan_variables(plan)
 
 
 def plan_variables(plan: Mapping[str, object]) -> dict[str, str]:

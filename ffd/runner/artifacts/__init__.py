@@ -6,6 +6,8 @@ Start with `store`, which runs after a success, and `failure_store`. For a gang,
 
 from __future__ import annotations
 
+import os
+
 ARTIFACT = "FFD_ARTIFACT_"  # starts the variable with an artifact's path
 
 
@@ -15,3 +17,9 @@ def expand_path(parts: list[str], env: dict[str, str]) -> str:
         if not env.get(variable):
             raise KeyError(variable)
     return "".join(env[part] if index % 2 else part for index, part in enumerate(parts))
+
+
+def locate(parts: list[str], env: dict[str, str]) -> str:
+    """Return the URI or absolute path of an artifact that is not stored. It may use Bash's $HOSTNAME and $UID."""
+    path = expand_path(parts, {"HOSTNAME": os.uname().nodename, "UID": str(os.getuid())} | env)
+    return path if "://" in path else os.path.join(env["PWD"], path.removeprefix("./").rstrip("/") or path)

@@ -94,7 +94,8 @@ def test_pod_verifies_the_inputs_on_its_volumes(tmp_path: Path) -> None:
     assert run(tmp_path, tmp_path, script="cat m", inputs=inputs).stdout == ""
     outputs = parse_outputs((tmp_path / "output").read_bytes())
     assert outputs.failure_kind == "input" and f"{tmp_path}/m has changed" in outputs.lacks
-    assert container_of(tmp_path, argv=("/no-shell",), inputs=inputs, env={"TEXT": ""})[0] == ["/no-shell"]
+    command, _ = container_of(tmp_path, argv=("/no-shell",), inputs=inputs, env={"TEXT": ""})
+    assert (command[0], command[-1]) == ("/ffd/sidecar/python/bin/python3", "/no-shell") and "/bin/sh" not in command
 
 
 def test_substituted_values_are_not_expanded_again(tmp_path: Path) -> None:

@@ -41,8 +41,9 @@ WRAPPERS = (
     b"runner.launchers.main import main",
     b"from ffd.runner.artifacts",
     b"FFD_ARTIFACT_%s=",
+    b"# ffd holds the container",
 )
-WRAPPER_ARGUMENTS_COUNT = 5
+WRAPPER_ARGUMENTS_COUNT = 6
 APPTAINER = (b"Apptainer runtime parent", b"Singularity runtime parent")  # This process has erased its variables.
 CONTAINER = "FFD_CONTAINER"  # The variable that says how the replica's container was started (see `container`).
 

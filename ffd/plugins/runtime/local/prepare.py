@@ -68,8 +68,8 @@ from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSett
 from ffd.portable.checkpoint_dir import KEPT_SUFFIX, can_link
 from ffd.portable.keepalive import keepalive_env
 from ffd.portable.masker import KEY_NAMES
+from ffd.runner.artifacts import locate
 from ffd.runner.artifacts.in_place.plan import ArtifactPlan
-from ffd.runner.artifacts.in_place.steps import absolute_path
 
 # The variables that every task inherits. The others may be secret, so only the daemon's user can pass them on.
 INHERITED = BASIC_VARIABLES
@@ -310,8 +310,10 @@ def _add_wrappers(
     if launch.staging:
         command = _in_task_wrapper(host, launch, rank, prefix, command, env, checkpoint_link, image, in_place)
         executable = command[0]
-    elif image and in_place:
+    elif image and in_place and in_place["places"]:
         _resolve_artifacts(in_place, env, image.inherited | env | {"PWD": cwd})
+        in_place["container_pipe"] = f"{prefix}.hold"
+        command = ("/bin/sh", "-c", container.HOLD, in_place["container_pipe"], *command)
     if image:
         mounts = (host.folders.root, *_create_cache_dirs(host), uv_program())
         command, env = image.wrap(command, cwd, env, mounts)
@@ -439,13 +441,13 @@ def _resolve_artifacts(plan: ArtifactPlan, env: dict[str, str], known: dict[str,
     `known` has the container's variables, except those that come from its image.
     """
     known = {name: value for name, value in known.items() if IMAGE_VALUE not in value}
-    for name, parts in plan["paths"].items():
+    for name, parts in plan["places"].items():
         try:
-            path = env[artifact_variable(name)] = absolute_path(parts, known)
+            path = env[artifact_variable(name)] = known[artifact_variable(name)] = locate(parts, known)
         except KeyError as error:
             message = f"${error.args[0]} is not set outside the image; set it in the task's `env`"
             raise Unstartable(f"artifact {name}: {message}") from None
-        plan["paths"][name] = [path]
+        plan["places"][name] = [path]
 
 
 def _in_task_wrapper(

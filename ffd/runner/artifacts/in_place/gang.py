@@ -13,7 +13,9 @@ from __future__ import annotations
 import filecmp
 import os
 import shutil
+import stat
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 
 from ffd.portable.checkpoint_dir import is_inside
@@ -103,6 +105,8 @@ class Gang:
                 os.link(file, link, follow_symlinks=False)
             except OSError:
                 shutil.copy2(file, link, follow_symlinks=False)
+        for directory, _, _ in os.walk(offer):  # Rank 0 must be able to move the files out.
+            os.chmod(directory, os.stat(root + directory.removeprefix(offer)).st_mode | stat.S_IRWXU)
 
     def _merge(self, name: str, path: str, rank: int) -> list[str]:
         """Move in one rank's offer, and return that rank's paths of the files that conflict."""
@@ -111,8 +115,16 @@ class Gang:
             return []
         with open(f"{offer}.origin", "rb") as file:
             origin = os.fsdecode(file.read()).rstrip("\n")
-        taken = merge(offer, os.path.realpath(path), shutil.move)
-        return [origin + source.removeprefix(offer) for source, target in taken if not _is_same(source, target)]
+        return [origin + source.removeprefix(offer) for source in _move_missing(offer, path)]
+
+
+def _move_missing(offer: str, path: str) -> Iterator[str]:
+    """Move in what `path` lacks, also through its links to directories, and yield the offered files that conflict."""
+    for source, target in merge(offer, os.path.realpath(path), shutil.move):
+        if os.path.isdir(target) and os.path.isdir(source) and not os.path.islink(source):
+            yield from _move_missing(source, target)
+        elif not _is_same(source, target):
+            yield source
 
 
 def _is_same(first: str, second: str) -> bool:

@@ -33,14 +33,14 @@ class ArtifactPlan(TypedDict, total=False):
     idle_s: float  # the task's idle timeout, or 0
     lead_rank: int  # the first rank of the gang role that has the artifacts
     forwards_stop: bool  # signals reach only the artifact wrapper, and not its whole process group
+    container_pipe: str  # where to create the named pipe of `container.HOLD`, if the program has a container
 
     inputs: list[Input]
     notes: list[str]  # log lines about the inputs
     watches_inputs: bool  # whether to report the inputs that change while the program runs
     rewritten: dict[str, tuple[int, str]]  # for `ffd.get_input`: path -> size and checksum after an upstream change
 
-    uris: dict[str, str]  # the artifacts that are registered without a look at them, by name
-    paths: dict[str, list[str]]  # the others, split at their variables
+    places: dict[str, list[str]]  # artifact name -> its path or URI, split at its variables
     work_digest: str  # a hash of the item's work, to tell whether an earlier run did the same
     directories: dict[str, Directory]  # by artifact name
 

@@ -19,10 +19,12 @@ from ffd.runner.artifacts.missing import nearest_entries
 
 
 class Registration:
-    """The artifacts at `paths`, by name. Create this before the program starts. In a gang, rank 0 registers them."""
+    """The artifacts whose paths or URIs are `places`. Create this before the program starts. Rank 0 registers them."""
 
-    def __init__(self, replica: Replica, paths: dict[str, str]) -> None:
+    def __init__(self, replica: Replica, places: dict[str, str]) -> None:
         self._replica = replica
+        self._uris = {name: place for name, place in places.items() if "://" in place}
+        paths = {name: place for name, place in places.items() if name not in self._uris}
         self._earlier_files = {
             name: EarlierFiles(replica.records_of(path) or "", path, replica.plan["directories"][name], replica.env)
             for name, path in paths.items()
@@ -50,7 +52,7 @@ class Registration:
             # Another rank may write the artifact before rank 0 starts, so a gang cannot tell that it is old.
             is_untouched = artifact.name in restored or (not self.gang and artifact.is_untouched())
             replica.report(artifact.register(is_untouched))
-        records: list[Record] = [Artifact(name, None, "", uri) for name, uri in replica.plan["uris"].items()]
+        records: list[Record] = [Artifact(name, None, "", uri) for name, uri in self._uris.items()]
         for artifact in self._artifacts:
             records += artifact.leftovers.finish(artifact.name)
         if records:

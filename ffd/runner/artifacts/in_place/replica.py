@@ -9,6 +9,8 @@ from ffd.portable.notices import notice
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from ffd.portable.report_lines import ErrorCode, Record
     from ffd.runner.artifacts.in_place.plan import ArtifactPlan
 
@@ -33,17 +35,26 @@ class Replica:
     def __init__(self, plan: ArtifactPlan, env: dict[str, str]) -> None:
         self.plan = plan
         self.env = env
-        self.rank = int(env["FFD_RANK"]) - plan["lead_rank"]
+        self.rank = int(env.get("FFD_RANK", 0)) - plan["lead_rank"]
 
     def report(self, records: list[Record]) -> None:
         """Append records to $FFD_OUTPUT. Start with a newline, because the program's last line may lack one."""
         with open(self.env["FFD_OUTPUT"], "ab") as output:
             output.write(os.fsencode("".join(f"\n{record.line()}" for record in records) + "\n"))
 
-    def report_fault(self, fault: ArtifactFault) -> None:
-        from ffd.portable.report_lines import ArtifactError
+    def attempt(self, step: Callable[[], None]) -> bool:
+        """Call `step`, and return whether it succeeded. Report why it did not."""
+        try:
+            try:
+                step()
+                return True
+            except ArtifactFault as fault:
+                from ffd.portable.report_lines import ArtifactError
 
-        self.report([ArtifactError(*fault.args)])
+                self.report([ArtifactError(*fault.args)])
+        except OSError as error:
+            notice(f"cannot record the task's artifacts: {error}")
+        return False
 
     def records_of(self, path: str) -> str | None:
         """Return the directory for the records about an artifact, or None if its path is deleted with the pod."""
@@ -71,7 +82,7 @@ class Replica:
         except OSError as error:
             if error_code is None:
                 return Checksum(size, "", [])
-            notice(f"cannot read {error.filename or path}: {error.strerror}")
+            notice(f"cannot read {os.path.normpath(error.filename or path)}: {error.strerror}")
             raise ArtifactFault(name, error_code, path) from None
 
     def verify(self, name: str, path: str, size: int, sha256: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from ffd.portable.notices import notice
-from ffd.runner.artifacts import ARTIFACT, expand_path
+from ffd.runner.artifacts import ARTIFACT, locate
 from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
 
 TYPE_CHECKING = False
@@ -14,17 +14,12 @@ if TYPE_CHECKING:
     from ffd.runner.artifacts.in_place.registration import Registration
 
 
-def absolute_path(parts: list[str], env: dict[str, str]) -> str:
-    """Expand an artifact's path, which may be relative to $PWD. Raise KeyError if it needs a variable without value."""
-    path = expand_path(parts, env)
-    return os.path.join(env["PWD"], path.removeprefix("./").rstrip("/") or path)
-
-
 class ArtifactSteps:
     """One replica's steps. `env` is the program's environment, to which `prepare` adds the artifacts' paths.
 
     Attributes:
-        registers: Whether the program's files must be complete before `finish`, because they are registered.
+        registers: Whether this replica takes part in registering artifacts, so that a stop must fail it.
+        has_files: Whether some of those are files, which output filters may still be writing.
     """
 
     def __init__(self, plan: ArtifactPlan, env: dict[str, str]) -> None:
@@ -34,48 +29,44 @@ class ArtifactSteps:
         self._registration: Registration | None = None
         self._checks_run_dirs = self._replica.rank == 0 and bool(plan["run_dirs"])
         self.registers = False
+        self.has_files = False
 
     def prepare(self) -> bool:
         """Verify the inputs, and prepare the artifacts' paths. Return whether the program may start."""
-        plan, replica = self._plan, self._replica
-        try:
-            intact = [each for each in plan["inputs"] if self._verify(each)]
-            for note in plan["notes"]:
-                notice(note)
-            paths = {name: self._locate(name, parts) for name, parts in plan["paths"].items()}
-        except ArtifactFault as fault:
-            replica.report_fault(fault)
-            return False
-        has_artifacts = bool(paths or plan["uris"])
-        if plan["watches_inputs"] and (replica.rank == 0 or not has_artifacts):
-            self._watched = [each for each in intact if each["path"] not in paths.values()]
-        if has_artifacts:
-            from ffd.runner.artifacts.in_place.registration import Registration
+        return self._replica.attempt(self._prepare)
 
-            replica.env.update((ARTIFACT + name, place) for name, place in (paths | plan["uris"]).items())
-            self._registration = Registration(replica, paths)
-            self.registers = replica.rank == 0 or self._registration.gang is not None
-        return True
+    def finish(self) -> bool:
+        """Register the artifacts of a program that has succeeded, and add warnings. Return whether that worked."""
+        return self._replica.attempt(self._finish)
 
     def has_work_left(self) -> bool:
         """Return whether `finish` has anything to do."""
         return self.registers or bool(self._watched) or self._checks_run_dirs
 
-    def finish(self) -> bool:
-        """Register the artifacts of a program that has succeeded, and add warnings. Return whether that worked."""
-        try:
-            if self._registration is not None:
-                self._registration.finish()
-        except ArtifactFault as fault:
-            self._replica.report_fault(fault)
-            return False
+    def _prepare(self) -> None:
+        plan, replica = self._plan, self._replica
+        intact = [each for each in plan["inputs"] if self._verify(each)]
+        for note in plan["notes"]:
+            notice(note)
+        places = {name: self._export(name, parts) for name, parts in plan["places"].items()}
+        if plan["watches_inputs"] and (replica.rank == 0 or not places):
+            self._watched = [each for each in intact if each["path"] not in places.values()]
+        if places:
+            from ffd.runner.artifacts.in_place.registration import Registration
+
+            self._registration = Registration(replica, places)
+            self.registers = replica.rank == 0 or self._registration.gang is not None
+            self.has_files = self.registers and any("://" not in place for place in places.values())
+
+    def _finish(self) -> None:
+        if self._registration is not None:
+            self._registration.finish()
         for artifact in self._watched:
             self._report_change(artifact)
         if self._checks_run_dirs:
             from ffd.runner.artifacts.in_place.run_dirs import warn_of_other_run_dirs
 
             warn_of_other_run_dirs(self._replica)
-        return True
 
     def _verify(self, artifact: Input) -> bool:
         """Return whether an input is known to be intact. Raise `ArtifactFault` if it must be, and is not."""
@@ -90,14 +81,15 @@ class ArtifactSteps:
         replica.verify(name, path, size, sha256)
         return True
 
-    def _locate(self, name: str, parts: list[str]) -> str:
+    def _export(self, name: str, parts: list[str]) -> str:
+        """Return an artifact's path or URI, and set its variable, which the next artifact's path may use."""
         try:
-            path = absolute_path(parts, self._replica.env)
+            path = self._replica.env[ARTIFACT + name] = locate(parts, self._replica.env)
         except KeyError as error:
             raise ArtifactFault(name, "unset", f"${error.args[0]}") from None
         if "\n" in path:
             raise ArtifactFault(name, "broken", path.partition("\n")[0])
-        if self._replica.records_of(path) is None:
+        if "://" not in path and self._replica.records_of(path) is None:
             raise ArtifactFault(name, "passing", path)
         return path
 

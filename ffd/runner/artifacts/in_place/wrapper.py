@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 
 from ffd.portable.notices import notice
-from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
+from ffd.runner.artifacts.in_place.replica import Replica
 from ffd.runner.artifacts.in_place.steps import ArtifactSteps
 from ffd.runner.program import GROUP_SIGNALS, IGNORED_BY_PYTHON, START_HINT, exit_as, pop_plan, wait_for_child
 from ffd.runner.sidecar.environment import restore_environment
@@ -26,7 +26,8 @@ NOT_FOUND, NOT_EXECUTABLE = 127, 126  # a shell's exit codes
 
 
 def main(command: list[str]) -> NoReturn:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
     restore_environment()
     env = dict(os.environ)
     plan: ArtifactPlan = pop_plan(env)
@@ -34,6 +35,7 @@ def main(command: list[str]) -> NoReturn:
     steps = ArtifactSteps(plan, env)
     if not steps.prepare():
         exit_as(1)
+    is_held = steps.has_files and _hold_container(plan.get("container_pipe", ""))
     try:
         if not steps.has_work_left():
             for number in IGNORED_BY_PYTHON:
@@ -43,11 +45,13 @@ def main(command: list[str]) -> NoReturn:
     except OSError as error:
         notice(f"cannot start {command[0]}: {error.strerror}; {START_HINT}")
         exit_as(NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE)
+    if is_held:
+        os.unlink(plan["container_pipe"])
     if steps.registers and was_stopped:
         exit_as(-signal.SIGTERM)  # Even if the program exited with 0, its artifacts may be incomplete.
     if code != 0:
         exit_as(code)
-    if steps.registers:
+    if steps.has_files and not is_held:
         from ffd.runner.processes import wait_for_filters
 
         wait_for_filters(has_artifacts=True)
@@ -60,14 +64,30 @@ def check_input(arguments: list[str]) -> NoReturn:
 
     plan, name, size, sha256, path = arguments
     replica = Replica(json.loads(plan), dict(os.environ))
+    if "://" in path or replica.records_of(path) is None:
+        exit_as(0)
     expected = replica.plan["rewritten"].get(path, (int(size), sha256.strip("-")))
+    exit_as(0 if replica.attempt(lambda: replica.verify(name, path, *expected)) else 1)
+
+
+def _hold_container(pipe: str) -> bool:
+    """Wait for the output filters while their container still exists, in a thread. Return False without a container."""
     try:
-        if "://" not in path and replica.records_of(path) is not None:
-            replica.verify(name, path, *expected)
-    except ArtifactFault as fault:
-        replica.report_fault(fault)
-        exit_as(1)
-    exit_as(0)
+        os.mkfifo(pipe, 0o600)
+    except OSError:  # `pipe` is empty, or the file system has no named pipes.
+        return False
+    from threading import Thread
+
+    from ffd.runner.processes import wait_for_filters
+
+    def wait() -> None:
+        os.close(os.open(pipe, os.O_WRONLY))
+        wait_for_filters(has_artifacts=True)
+        with open(pipe, "rb") as answer:
+            answer.read()
+
+    Thread(target=wait, daemon=True).start()
+    return True
 
 
 def _working_directory(inherited: str) -> str:
@@ -90,7 +110,8 @@ def _run(command: list[str], env: dict[str, str], forwards_signals: bool) -> tup
                 pass
 
     for number in (*GROUP_SIGNALS, signal.SIGALRM):
-        signal.signal(number, handle)
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, handle)
     pid = os.posix_spawnp(command[0], command, env, setsigdef=IGNORED_BY_PYTHON)
     if signal.SIGTERM in received:  # It may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
