@@ -178,6 +178,22 @@ def test_the_features_of_a_task_work_in_its_image(user, runtime):
 
 
 @pytest.mark.full
+@pytest.mark.safety
+@pytest.mark.parametrize("runtime", ["local", "slurm"])
+def test_an_image_without_python_passes_on_an_artifact_that_a_filter_writes(user, runtime):
+    make = {
+        "run": 'exec > >(sleep 1; cat >"$FFD_ARTIFACT_m"); command -v python3 || echo "no Python"',
+        "env": {"NAME": "model"},
+        "artifacts": {"m": {"path": "$FFD_RUN_DIR/$NAME"}},
+    }
+    tasks = {"make": make, "read": {"run": 'echo "read $(cat "${{ tasks.make.artifacts.m.uri }}")"'}}
+    with daemon(user, runtime):
+        user.submit({"name": "filter", "defaults": {"image": IMAGE}, "tasks": tasks})
+        state, logs = user.wait("filter"), user.ffd("logs", "filter")
+        assert state == "succeeded" and "read no Python" in logs and "may be incomplete" not in logs, logs
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("runtime", ["local", "slurm"])
 def test_an_image_is_pulled_once_and_never_replaced_by_the_host(user, runtime):
     env = user.env | {"FFD_STATE": user.home / f"temporary-{runtime}", "FFD_CONFIG": ""}
