@@ -10,7 +10,3 @@ SHELLS = [path for path in map(shutil.which, ("dash", "bash", "busybox")) if pat
 
 def old_bash() -> Path:
     return installed("bash4", "bin/bash", lambda path: from_conda_forge(path, "bash=4.4")) / "bin/bash"
-
-
-def run_shell(shell: str) -> tuple[str, ...]:
-    return (shell, "sh") if shell.endswith("busybox") else (shell,)
