@@ -55,7 +55,7 @@ def test_examples_produce_the_documented_output(path: Path, times: str, tmp_path
         runner.close()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("page", ["README.md", "docs/how-to/one-line.md"])
 def test_the_first_examples_print_no_warning(page: str, tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)

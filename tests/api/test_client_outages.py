@@ -181,6 +181,7 @@ async def test_a_call_follows_a_standby_to_the_leader(connect: Connect, daemon: 
     assert redirects.await_count == 1  # the client remembers the leader
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.safety
 async def test_a_retry_after_a_lost_reply_is_idempotent(connect: Connect, daemon: Served, tmp_path: Path) -> None:
     proxy, path = ReplyDropper(daemon), tmp_path / "proxy.sock"

@@ -34,6 +34,7 @@ def delete_database(site: Installation) -> None:
         path.unlink()
 
 
+@pytest.mark.full
 def test_a_log_that_was_shipped_after_the_backup_and_then_lost_is_missing(site: Installation) -> None:
     site.start()
     site.ffd("wait", site.submit("w", {"lost": {"run": "echo a"}, "kept": {"run": "echo b"}, "quiet": {"run": "true"}}))
@@ -83,6 +84,7 @@ def test_a_daemon_without_settings_does_not_hide_a_restore(site: Installation, b
     site.ffd("fsck")
 
 
+@pytest.mark.full
 def test_a_new_database_does_not_index_the_archive_of_others(site: Installation) -> None:
     def is_indexed() -> bool:
         with closing(sqlite3.connect(site.state / "ffd.db")) as db:

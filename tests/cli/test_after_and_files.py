@@ -35,6 +35,7 @@ tasks:
 """
 
 
+@pytest.mark.full
 def test_a_waiting_run_neither_keeps_a_temporary_daemon_nor_is_stranded(home):
     with workstation(home) as machine:
         (machine.work / "train.sh").write_text(TRAIN)
@@ -77,6 +78,7 @@ def test_a_waiting_run_neither_keeps_a_temporary_daemon_nor_is_stranded(home):
         assert machine.ffd("logs", "eval.1").stdout == "new\n"
 
 
+@pytest.mark.full
 def test_losing_trials_lose_only_their_files(home):
     with workstation(home) as machine:
         (machine.work / "t.sh").write_text("mkdir -p out" + TRIAL)
@@ -121,6 +123,7 @@ def test_stored_artifacts_are_never_reported_as_freed(home):
         assert "has only stored artifacts" in machine.ffd("rm", "--files", "w.1", "--yes", code=7).stderr
 
 
+@pytest.mark.full
 def test_suggested_commands_stay_in_the_project(home):
     with workstation(home) as machine:
         machine.ffd("daemon", "start")
@@ -235,6 +238,7 @@ tasks:
 """
 
 
+@pytest.mark.full
 def test_a_cache_hit_from_a_deleted_run_is_explained(home):
     with workstation(home) as machine:
         ffd = machine.ffd
@@ -260,6 +264,7 @@ def test_a_cache_hit_from_a_deleted_run_is_explained(home):
         assert reason in ffd("run", "--after", "s", *READ_MODEL, code=1).stderr
 
 
+@pytest.mark.full
 def test_the_hints_about_a_broken_chain_work(home):
     with workstation(home) as machine:
         ffd = machine.ffd

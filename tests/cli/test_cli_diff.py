@@ -70,6 +70,7 @@ def named(machine, first, second, section="differences"):
     return [f"{each['kind']} {each['name']}" for each in machine.json("diff", first, second)[section]]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("file", "consequences"),
     [("train.yaml", ["input model"]), pytest.param("flow.py", [], marks=pytest.mark.full)],

@@ -252,6 +252,7 @@ def case(name):
     return pytest.param(name, marks=[*marks, pytest.mark.server] if name.startswith(("pandas", "sklearn")) else marks)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", [case(name) for name in PAIRS])
 def test_diff_names_the_planted_difference_and_nothing_false(home, name):
     pair = PAIRS[name]

@@ -107,7 +107,7 @@ def test_the_notice_of_a_stop_goes_to_the_log_and_not_into_a_result(environment:
         ffd(environment, "daemon", "stop")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_advice_after_a_pause_works_without_the_temporary_daemon(environment: dict[str, str]) -> None:
     def is_running() -> bool:
         return json.loads(ffd(environment, "get", "w.1", "-o", "json").stdout)["counts"] == {"running": 1}
@@ -274,8 +274,8 @@ tasks:
     assert "cannot read the `cache.files` entry job.sh in " in rejected.stderr
 
 
+@pytest.mark.full
 @pytest.mark.safety
-@pytest.mark.slow
 def test_artifacts_are_passed_downstream_and_must_be_intact_for_a_cache_hit(
     environment: dict[str, str], home: Path
 ) -> None:

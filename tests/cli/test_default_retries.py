@@ -39,6 +39,7 @@ def test_a_one_line_job_takes_a_number_of_retries(user: PageRunner, options: tup
     assert (result.returncode, attempts(user)) == (1, expected), result.stdout
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "ending", "expected"),
     [((), "exit(1)", 2), (("--timeout", "3s"), "time.sleep(60)", 2), (("--retry", "0"), "exit(1)", 1)],

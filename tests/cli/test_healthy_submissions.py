@@ -87,6 +87,7 @@ def test_a_healthy_submission_prints_at_most_one_note_and_no_warning(user: PageR
         assert len(notes) <= 1 and not any(note.startswith("warning") for note in notes), (command, notes)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("user", ["own"], indirect=True)
 def test_a_dry_run_and_a_schedule_say_that_no_node_fits(user: PageRunner) -> None:
     (user.home / "work/big.yaml").write_text("project: new\ntasks: {t: {resources: {gpus: 16}, run: hostname}}")

@@ -63,8 +63,8 @@ def test_the_queue_keeps_its_gpus_until_it_is_empty(machine):
     assert not (machine.state / "lasting.json").exists()
 
 
+@pytest.mark.full
 @pytest.mark.safety
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("successor", ["temporary", "lasting"])
 def test_a_command_with_other_gpus_gets_them_and_the_queue_waits(machine, successor):
     leave_runs(machine)

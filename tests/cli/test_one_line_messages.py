@@ -48,6 +48,7 @@ def test_lists_and_details_show_the_command(user):
         assert "python train.py --lr 3 '${{ x }}' 'a\\nb' # in ~/work" in user.ffd(line), line
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_a_description_affects_neither_a_retry_nor_the_cache(user):
     job = f"--sweep s=1,2 -- sh -c 'echo {{s}} >> {user.home}/ran; test {{s}} = 1'"

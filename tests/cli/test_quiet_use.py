@@ -20,6 +20,7 @@ READ = ("--", "sh", "-c", 'cat "$FFD_AFTER_DIR/m.pt"')
 SWEEP = ("--sweep", "v=1,2", "--regex", "v=(?P<l>.)", "--minimize", "l", "--", "sh", "-c", "echo v={v} | tee m.pt")
 
 
+@pytest.mark.full
 def test_a_reader_is_warned_only_if_another_run_used_the_directory_in_between(home):
     with workstation(home) as machine:
         ffd = machine.ffd
@@ -41,6 +42,7 @@ def test_a_reader_is_warned_only_if_another_run_used_the_directory_in_between(ho
         assert machine.json("get", "e")["doubts"] == []
 
 
+@pytest.mark.full
 def test_only_a_job_that_cannot_reach_the_files_of_a_sweep_is_told_how(home):
     with workstation(home) as machine:
         ffd = machine.ffd

@@ -284,7 +284,7 @@ def test_keep_best_spares_a_better_model_that_timed_out(user: User, objective: s
     assert "0.1 (so far)" in listing and "deleted the files of 1 trial" in listing
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_job_keeps_its_score_and_its_command(user: User) -> None:
     user._start(["daemon", "run"])

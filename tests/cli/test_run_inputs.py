@@ -103,7 +103,7 @@ def test_a_run_keeps_its_input_through_retries_and_repeats(machine):
     assert "from lm.1" in diff and "from lm.2" in diff
 
 
-@pytest.mark.ci_cases(2)
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("cache", [True, {"key": ["v1"]}, {"version": "v1"}])
 def test_the_cache_key_has_the_content(machine, cache):
     task = {"inputs": {"m": "run:lm/train/model"}, "run": "cat m", "cache": cache}
@@ -141,12 +141,14 @@ def test_each_form_selects_its_artifact(machine):
     assert not (machine.work / "got").exists()
 
 
+@pytest.mark.full
 def test_other_text_is_not_taken_for_a_reference(machine):
     task = {"inputs": {"m": "run:lm/train/model"}, "run": 'echo "${{ params.a }} ${{ params.b }}"'}
     run(machine, task, params={"a": "run:lm/train/model", "b": "run:no/such/thing"})
     assert machine.ffd("logs", "w").stdout == "run:lm/train/model run:no/such/thing\n"
 
 
+@pytest.mark.full
 def test_a_python_task_gets_the_file_with_its_name(machine):
     (machine.work / "flow.py").write_text(FLOW)
     machine.ffd("run", "flow.py:py")
@@ -156,6 +158,7 @@ def test_a_python_task_gets_the_file_with_its_name(machine):
     assert machine.ffd("logs", "pyeval.2").stdout.split()[1] == "one"
 
 
+@pytest.mark.full
 def test_an_input_that_names_no_stored_artifact_is_refused_at_submission(machine):
     machine.ffd("run", "--name", "bad", "--", "false", code=1)
     machine.ffd("run", "lm.yaml", "--project", "other")
@@ -181,6 +184,7 @@ def test_an_input_that_names_no_stored_artifact_is_refused_at_submission(machine
     assert not machine.json("ls", "--name", "w")
 
 
+@pytest.mark.full
 def test_a_schedule_resolves_its_inputs_for_each_run(machine):
     machine.ffd("schedule", "set", "ev", "ev.yaml", "--cron", "never")
     for number, text in enumerate(("two", "three"), start=1):
@@ -205,6 +209,7 @@ def test_a_tagged_run_keeps_its_artifacts(machine):
     machine.ffd("retry", "lm.1/train", "--yes", "--wait")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("model", ["run:lm/train/model", "run:${{ run.after }}/train/model"])
 def test_a_triggered_schedule_is_checked_against_the_newest_success(machine, model):
     task = {"inputs": {"m": model}, "run": "cat m"}
@@ -223,6 +228,7 @@ def test_a_simulation_needs_no_other_run(home):
     assert "simulated 1h00m" in result.stdout, result.stderr
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("when", [("--on", "next"), ("--on", "lm"), ("--cron", "never")])
 def test_a_schedule_with_code_can_be_set_before_its_input_exists(machine, when):
     machine.ffd("run", "--name", "lm", "--", "false", code=1)
@@ -233,6 +239,7 @@ def test_a_schedule_with_code_can_be_set_before_its_input_exists(machine, when):
     assert "the input" in run_ffd("submit", "ev.yaml", "--dry-run", env=machine.env).stderr
 
 
+@pytest.mark.full
 def test_a_repeated_key_returns_the_first_run_whatever_its_input_means_now(machine):
     requests = (("ev.yaml", "-p", "model=run:lm@prod/best"), ("--input", "m=run:lm@prod/best", "--", "cat", "m"))
 
@@ -247,6 +254,7 @@ def test_a_repeated_key_returns_the_first_run_whatever_its_input_means_now(machi
     assert "differs in the value of model\n" in other.stderr
 
 
+@pytest.mark.full
 def test_an_input_reads_a_sub_workflow_without_a_warning_about_directories(machine):
     (machine.work / "one.yaml").write_text(TRAIN.replace("labels: {ffd-minimize: sweep.loss}", ""))
     (machine.work / "outer.yaml").write_text("{name: outer, code: ., tasks: {sub: {use: ./one.yaml}}}")

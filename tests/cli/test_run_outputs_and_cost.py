@@ -20,6 +20,7 @@ finally:
 """
 
 
+@pytest.mark.full
 def test_every_command_has_the_final_outputs_and_the_same_gpu_hours(home):
     with workstation(home) as machine:
 

@@ -32,6 +32,7 @@ def doubts(user, name):
     return [doubt["text"].partition(" changed after submission")[0] for doubt in page["doubts"]]
 
 
+@pytest.mark.full
 def test_a_queued_command_keeps_its_submitted_text_across_a_daemon_restart(user):
     work = user.home / "work"
     for name in ("config.yaml", "data.csv", "saved.yaml", "results.txt"):

@@ -81,6 +81,7 @@ def test_a_client_for_another_project_sends_the_same_variables(daemon, tmp_path)
     assert connect(daemon.address).run(anyio.run(submit).workflow).wait(WAIT_S).state == "succeeded"
 
 
+@pytest.mark.full
 def test_a_retry_in_a_running_sweep_leaves_the_variables_of_all_trials(user):
     with first_terminal(user):
         ffd(user, "submit", "--gpus", "1", "--sweep", "n=0,1,2", *SHOW, "{n}", TAG="sweep")
@@ -131,6 +132,7 @@ def start_shared_daemon(user):
     return token
 
 
+@pytest.mark.full
 def test_a_shared_daemon_keeps_its_variables_and_names_those_that_differ(user):
     user.environment |= {"TAG": "daemon", "ONLY_FIRST": "1"}
     start_shared_daemon(user)
@@ -211,6 +213,7 @@ def test_a_cached_task_that_reads_a_variable_of_the_terminal_is_refused(user):
     assert "seed 0 /hf\n" in ffd(user, "run", "w.yaml")
 
 
+@pytest.mark.full
 def test_python_sends_its_variables_and_other_requests_never_lose_a_runs(user):
     (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo saw ${TAG-nothing}; false'}}")
     user.environment["TAG"] = "daemon"
@@ -243,6 +246,7 @@ def test_python_sends_its_variables_and_other_requests_never_lose_a_runs(user):
     assert saw("w.4") == "nothing"
 
 
+@pytest.mark.full
 def test_a_retry_without_variables_is_refused_only_for_those_that_its_tasks_use(user):
     user._start(["daemon", "run"])
     cases = [
@@ -270,6 +274,7 @@ def test_a_run_stays_closed_to_others_after_its_daemon_gets_tokens(user):
     assert "saw nothing\n" in ffd(user, "run", "--from", "w.1", "--here", FFD_TOKEN=token)
 
 
+@pytest.mark.full
 def test_the_doubt_about_a_missing_variable_survives_a_change_of_daemon(user):
     work = user.home / "work"
     hold = {"run": "test -e fixed; touch began; until [ -e go ]; do sleep 0.05; done"}

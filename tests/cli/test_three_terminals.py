@@ -49,7 +49,7 @@ def curves_of(machine, name):
     return sorted(curves.values())
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(3, 16))])
 def test_every_trial_runs_once_with_its_own_variables(home, seed):
     rng = random.Random(seed)

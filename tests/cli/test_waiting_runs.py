@@ -58,6 +58,7 @@ def test_a_broken_chain_does_not_block_a_wait_for_all(home):
         machine.ffd("wait", "--all")
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_a_wait_for_all_reports_an_earlier_failure_once_to_the_script_that_submitted_it(home):
     with workstation(home) as machine:

@@ -59,9 +59,9 @@ def test_sweep_values_and_the_completion_of_runs(home):
         assert completions(machine, f"ffd logs --address unix:{home}/none.sock ") == []
 
 
+@pytest.mark.full
 @needs_processes
 @pytest.mark.process
-@pytest.mark.slow
 def test_completion_from_the_database_agrees_with_the_daemon(home):
     expected = {
         "ffd logs ": ["b.1", "a.3", "a.1"],

@@ -118,7 +118,7 @@ def summary(records: list, code: int) -> list[str]:
     return sorted(re.sub(r"(\+earlier) .*", r"\1", record.line()) for record in records)
 
 
-@pytest.mark.ci_cases(4)
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("seed", range(60))
 def test_an_upgrade_changes_no_result(tmp_path: Path, old_release: subprocess.Popen, seed: int) -> None:
     attempts = draw_history(seed)

@@ -118,6 +118,7 @@ async def test_other_faults_only_warn(tmp_path, gpus, fault, evidence):
         assert [each.kind for each in node.problems] == ["driver-warning"] and node.gpu_problem.startswith(evidence)
 
 
+@pytest.mark.full
 async def test_only_the_failed_task_waits_for_a_slow_driver(tmp_path, gpus, monkeypatch):
     is_asked = threading.Event()
     may_answer = threading.Event()

@@ -181,7 +181,7 @@ def test_no_effect_starts_after_a_takeover(seed: int) -> None:
     assert simulate(violations_of(seed)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("mistake", ["effects until the TTL ends", "no wait for the window"])
 def test_the_property_detects_an_unsafe_protocol(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if mistake == "no wait for the window":

@@ -12,7 +12,7 @@ ROUNDS = 3
 FIXED_SEEDS = (1, 7, 12, 13, 14)  # each of these fails with release d9722ce
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @effort.each_seed(FIXED_SEEDS, fresh=15)
 def test_a_cached_run_equals_an_uncached_run(runner, tmp_path, seed):
     rng = Random(seed)

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 ROUNDS = 2
 
 
+@pytest.mark.full
 @effort.each_seed([1], fresh=6)
 def test_a_cached_run_from_a_snapshot_equals_a_run_in_the_directory(runner, tmp_path, seed):
     rng = Random(seed)

@@ -144,6 +144,7 @@ def write(forms: Forms, directory) -> None:
     (directory / "flow.py").write_text(forms.python)
 
 
+@pytest.mark.full
 def test_both_forms_compile_to_the_same_fields(tmp_path):
     """Compare in a new process, because building a workflow scans the heap, which is huge in a long test session."""
     subprocess.run(

@@ -100,6 +100,7 @@ def param_options(given: dict[str, int]) -> list[str]:
     return [f"--param={name}={value}" for name, value in given.items()]
 
 
+@pytest.mark.ci_cases(1)
 @each_seed(range(4), fresh=40)
 def test_a_repeat_equals_the_original_files_with_new_parameters(
     seed: int, users: dict[str, User], home: Path, tmp_path: Path

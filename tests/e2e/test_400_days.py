@@ -180,7 +180,7 @@ def lab(tmp_path, monkeypatch, name, store):
         daemon.stop()
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "store"),
     [

@@ -50,6 +50,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
         daemon.stop()
 
 
+@pytest.mark.full
 def test_the_winner_outlasts_the_limit_a_broken_evaluator_and_a_rollback(daemon: RealDaemon, tmp_path: Path) -> None:
     def ffd(*args: str) -> str:
         result = run_ffd("--address", daemon.address, *args, cwd=tmp_path)
@@ -104,6 +105,7 @@ def test_the_winner_outlasts_the_limit_a_broken_evaluator_and_a_rollback(daemon:
     assert json.loads(ffd("get", "best", "-o", "json"))["doubts"] == []
 
 
+@pytest.mark.full
 def test_the_winner_outlasts_renumbering_if_the_program_reports_steps(daemon: RealDaemon, tmp_path: Path) -> None:
     train = """
     mkdir -p out

@@ -61,7 +61,7 @@ def uncached_score(state, directory):
     return (directory / "score.txt").read_text()
 
 
-@pytest.mark.ci_cases(2)
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_artifacts", [False, True])
 @pytest.mark.parametrize("seed", range(5))
 def test_any_sequence_of_changes_gives_the_uncached_result(daemon, tmp_path_factory, seed, has_artifacts):

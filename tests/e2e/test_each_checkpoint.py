@@ -54,6 +54,7 @@ def test_each_checkpoint_of_the_final_history_is_scored(daemon: RealDaemon, tmp_
     check_each_checkpoint(site_of(daemon, tmp_path))
 
 
+@pytest.mark.full
 def test_links_are_made_without_the_daemon_and_kept_for_a_failed_reader(daemon: RealDaemon, tmp_path: Path) -> None:
     site = site_of(daemon, tmp_path)
     train = {"run": ROTATES, "checkpoint": {"path": "out", "each": "model-*.pt"}}
@@ -82,6 +83,7 @@ def test_links_are_made_without_the_daemon_and_kept_for_a_failed_reader(daemon: 
     eventually(lambda: not paths[1].exists(), timeout_s=60)
 
 
+@pytest.mark.full
 def test_a_kept_checkpoint_can_be_copied_and_stored(daemon: RealDaemon, tmp_path: Path) -> None:
     site = site_of(daemon, tmp_path)
     path = "${{ tasks.train.checkpoints[0].path }}"

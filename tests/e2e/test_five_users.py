@@ -256,6 +256,7 @@ ACTIONS: dict[Callable[[Team], None], int] = {  # with their weights
 CASES = [(0, 40), *(pytest.param(seed, 120, marks=pytest.mark.full) for seed in range(1, 9))]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("seed", "steps_count"), CASES)
 def test_users_with_the_same_names_do_not_harm_each_other(tmp_path: Path, seed: int, steps_count: int) -> None:
     with team_daemon(tmp_path, 'daemon.pretend = "1x2:H100"', NAMES) as users:

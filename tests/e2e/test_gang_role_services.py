@@ -50,6 +50,7 @@ def example() -> dict[str, Any]:
     return parse_source(EXAMPLE.read_bytes(), EXAMPLE.name).mapping
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_the_example_survives_a_killed_server_and_daemon_while_a_copy_waits(daemon: RealDaemon) -> None:
     document = example()

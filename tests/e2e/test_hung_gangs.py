@@ -55,7 +55,7 @@ UNDECIDED = {  # what rank 1 does, what the others do, and the note
 }
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @pytest.mark.parametrize("case", UNDECIDED)
 def test_weak_evidence_accuses_nobody_and_points_to_the_stacks(site: Site, case: str) -> None:
     odd, usual, note = UNDECIDED[case]

@@ -35,6 +35,7 @@ $ ffd run --project other --name second -- ls storage
 """
 
 
+@pytest.mark.full
 def test_the_procedure_retries_the_victims_and_reopens_only_what_was_open(tmp_path: Path) -> None:
     page = (ROOT / "docs/how-to/node-maintenance.md").read_text()
     section = page.split("## Hold the queue during an incident")[1].split("\n## ")[0]

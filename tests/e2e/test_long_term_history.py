@@ -110,7 +110,7 @@ async def check_losses(site: Site) -> None:
     assert (await site.ffd("ls", "--archived", "-o", "name")).stdout == "talk.1\n"
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_logs_and_history_outlast_the_local_files() -> None:
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:  # short, because it holds a socket
         site = Site(Path(directory))

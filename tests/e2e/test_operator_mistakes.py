@@ -55,6 +55,7 @@ def test_accept_loss_discards_the_previous_store(tmp_path: Path) -> None:
     assert echo(daemon, "next") == "next"
 
 
+@pytest.mark.full
 def test_accept_loss_discards_a_damaged_high_water_mark_of_the_other_store(tmp_path: Path) -> None:
     daemon = configure(tmp_path, "sqlite", "")
     daemon.state.mkdir()

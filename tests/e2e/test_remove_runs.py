@@ -57,6 +57,7 @@ def home():
         assert {path: path.read_text() for path in home.rglob("*") if path.is_file()} == files
 
 
+@pytest.mark.full
 def test_the_commands_work_without_a_daemon(home):
     runs = home.parent / "state/runs"
 
@@ -241,6 +242,7 @@ def test_no_file_of_an_existing_run_is_lost(home, store, seed):
         history.daemon.stop()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 5))])
 def test_on_claims_only_the_files_of_deleted_runs_go(home, tmp_path, seed):
     async def scenario():

@@ -146,6 +146,7 @@ def test_secrets_are_checked_and_approvals_are_asked_again(team) -> None:
     assert team.owner("ls", "--name", "gated", "-o", "name").stdout.split() == ["gated.2", "gated.1"]
 
 
+@pytest.mark.full
 def test_code_get_prints_a_command_that_keeps_the_parameters(team) -> None:
     train(team.ana, "edited")
     *_, line = team.bo("code", "get", "edited", "my copy").stderr.splitlines()
@@ -435,6 +436,7 @@ def test_a_scheduled_run_keeps_its_time_and_leaves_its_schedule(team) -> None:
     assert team.bo("logs", "nightly.1").stdout == team.bo("logs", "nightly.2").stdout
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_a_repeat_keeps_the_packages_and_leaves_the_projects_lock_alone(team, home: Path) -> None:
     task = {"python": {"requirements": "requirements.txt"}, "run": "python -c 'import low; print(low.VERSION)'; sh end"}

@@ -122,6 +122,7 @@ def test_work_after_a_restore_shares_only_checkpoints_with_lost_work(tmp_path: P
     assert command(tmp_path, "fsck")[0] == 0
 
 
+@pytest.mark.full
 def test_event_ids_are_not_reused_after_the_whole_state_directory_is_set_back(tmp_path: Path) -> None:
     daemon, kept = configure(tmp_path, "sqlite", ""), ("ffd.db", "high-water", "runs/mark")
     echo(daemon, "kept")

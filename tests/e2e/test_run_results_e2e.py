@@ -81,6 +81,7 @@ outputs:
 """
 
 
+@pytest.mark.full
 def test_a_python_workflow_returns_values_files_and_pickles(daemon, tmp_path, monkeypatch, capsys):
     (tmp_path / "flow.py").write_text(FLOW)
     flow = runpy.run_path(str(tmp_path / "flow.py"))

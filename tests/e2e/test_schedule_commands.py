@@ -50,6 +50,7 @@ def logs_of_run(daemon, *words):
     return cli(daemon, "logs", handle).stdout
 
 
+@pytest.mark.full
 def test_a_workflow_without_times_is_shown_and_started_by_name(daemon, tmp_path):
     (tmp_path / "work/eval.yaml").write_text(YAML)
     (tmp_path / "work/values.yaml").write_text("{model: file, n: 4}")

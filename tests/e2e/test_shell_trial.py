@@ -40,6 +40,7 @@ def trials(home: Path) -> Iterator[Trials]:
         trials.run("daemon", "stop")
 
 
+@pytest.mark.full
 def test_the_offered_trial_finds_the_error_and_leaves_the_run_waiting(trials: Trials) -> None:
     trials.check_offered_trial("job")
     assert "ffd-task" not in trials.run("why", "holder")[1]

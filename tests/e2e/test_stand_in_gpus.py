@@ -55,6 +55,7 @@ def test_a_task_whose_gpu_is_lost_is_retried_on_another_and_the_gpu_is_named(use
     assert fault in user._ffd("submit", "--gpus", "4", "--", "true").stdout
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_a_gpu_task_waits_while_cuda_fails_until_an_operator_overrides_that(user, gpus):
     assert "warning" not in user._ffd("run", "--gpus", "1", "--", "true").stdout

@@ -30,6 +30,7 @@ def cli(*words, **env):
     return run_ffd(*words, env={**os.environ, **env})
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_cached_results_can_be_listed_and_dropped(daemon, tmp_path, monkeypatch):
     task = {"cache": True, "run": "head -c 3000 /dev/urandom > m; echo >> $RUNS", "env": {"RUNS": f"{tmp_path}/runs"}}

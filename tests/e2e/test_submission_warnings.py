@@ -63,6 +63,7 @@ def environments(client: ffd.Daemon, project: Path, env: dict[str, str]) -> dict
     return {name: run[name].outputs["env"] for name in SHAPES}
 
 
+@pytest.mark.full
 def test_exactly_the_overridden_variables_get_a_warning(client: ffd.Daemon, tmp_path: Path) -> None:
     """Set every variable that any of the tasks gets in addition to those of a plain task, and see which survive."""
     given = environments(client, tmp_path, {})
@@ -115,6 +116,7 @@ COMMANDS = {
 }
 
 
+@pytest.mark.full
 def test_the_warnings_reach_every_command_and_add_no_doubt(tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
     (tmp_path / "work/job.sh").write_text("echo_arguments() { :; }\necho_arguments --nnodes=$WORLD_SIZE\n")
@@ -130,6 +132,7 @@ def test_the_warnings_reach_every_command_and_add_no_doubt(tmp_path: Path) -> No
         runner.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["lint", "run", "submit"])
 def test_a_foreign_file_exits_like_any_invalid_one(tmp_path: Path, command: str) -> None:
     runner = PageRunner(tmp_path)

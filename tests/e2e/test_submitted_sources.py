@@ -135,6 +135,7 @@ def test_a_command_can_ask_for_the_current_files(daemon):
     assert [set(printed(daemon, run)) for run in runs] == [{"new"}, {"new"}]
 
 
+@pytest.mark.full
 def test_each_of_ten_queued_jobs_runs_its_own_version(daemon):
     queue = Queue(daemon)
     runs = []
@@ -145,6 +146,7 @@ def test_each_of_ten_queued_jobs_runs_its_own_version(daemon):
     assert [set(printed(daemon, run)) for run in runs] == [{f"v{version}"} for version in range(10)]
 
 
+@pytest.mark.full
 @pytest.mark.safety
 def test_a_task_fails_if_the_text_cannot_be_supplied_and_a_retry_takes_the_edit(daemon):
     commands = {"sh jobs/outer.sh": "run.sh", "cat conf/a.yaml": "a.yaml", "python3 -I ./tool": "tool"}

@@ -106,6 +106,7 @@ def test_a_task_selects_the_runs_of_its_owner(team) -> None:
     assert team["ana"]("logs", "asks").stdout == "mine.1\n"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("store", ["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
 def test_a_tag_survives_a_failover_a_backup_and_a_restore(tmp_path: Path, store: str) -> None:
     def daemon_in(directory: Path, database: str) -> RealDaemon:

@@ -93,6 +93,7 @@ def test_each_success_starts_one_run_although_the_leader_is_killed(tmp_path, pos
                 daemon.stop()
 
 
+@pytest.mark.full
 def test_a_restore_keeps_the_trigger_and_the_success_that_it_has_yet_to_handle(tmp_path, monkeypatch):
     def evaluated():
         return sorted(page["after"] for page in site.json("ls") if page["name"] == "eval")
@@ -117,6 +118,7 @@ def test_a_restore_keeps_the_trigger_and_the_success_that_it_has_yet_to_handle(t
         assert evaluated() == sorted(["lm.1", "lm.2", last])
 
 
+@pytest.mark.full
 def test_a_colleagues_success_starts_a_one_line_job_that_reads_its_outputs(tmp_path):
     with team_daemon(tmp_path) as users:
         ana, bo, outsider = users["ana"], users["bo"], users["outsider"]

@@ -216,6 +216,7 @@ def failed_attempts(daemon: RealDaemon) -> list[tuple[str, int, str, str]]:
     )
 
 
+@pytest.mark.full
 @for_live_upgrades()
 def test_old_tasks_deliver_their_results_or_finish_stopping(daemon: RealDaemon, version: str) -> None:
     tasks = yaml.safe_load(RESULT_TASKS)
@@ -255,6 +256,7 @@ def test_the_charts_jobs_start(template: str) -> None:
     assert b"usage:" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=ROOT)
 
 
+@pytest.mark.full
 def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> None:
     install(ROOT)
     anyio.run(daemon.start)

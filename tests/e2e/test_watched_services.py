@@ -42,14 +42,17 @@ def test_every_restart_is_reported_after_success(scenario: Scenario) -> None:
     scenario.check_restarts()
 
 
+@pytest.mark.full
 def test_the_cause_of_a_trainer_mentions_the_crash_of_its_server(scenario: Scenario) -> None:
     scenario.check_blame()
 
 
+@pytest.mark.full
 def test_a_restart_shows_in_the_list_of_runs_and_in_a_diff(scenario: Scenario) -> None:
     scenario.check_diff()
 
 
+@pytest.mark.full
 def test_a_server_that_quits_with_its_job_has_not_restarted(scenario: Scenario) -> None:
     """The trainer outlasts the server's exit, but not its backoff. The third backoff lasts two seconds."""
     server = "echo >> starts; [ $(wc -l < starts) -ge 3 ] || exit 0; until [ -e quit ]; do sleep 0.02; done"
@@ -61,6 +64,7 @@ def test_a_server_that_quits_with_its_job_has_not_restarted(scenario: Scenario) 
     assert "restarted 3 times" not in scenario.site.ffd("describe", "quits")
 
 
+@pytest.mark.full
 def test_a_hung_server_without_a_restart_is_the_cause(scenario: Scenario) -> None:
     scenario.check_lost()
 

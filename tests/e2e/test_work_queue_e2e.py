@@ -113,6 +113,7 @@ ffd.work_queue([f"s{n}" for n in range(40)], predict, durable=True, keep_going=T
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("named_data", [[], ["repaired"]], ids=["other-repair", "named-data-repair"])
 def test_bad_and_hanging_values_are_named_and_spare_workers_never_start(daemon, tmp_path, named_data):
     cli = partial(run_ffd, "--address", daemon.address, cwd=tmp_path)

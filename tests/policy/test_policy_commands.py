@@ -460,7 +460,7 @@ async def test_a_killed_process_is_finished_by_the_next(shared):
     assert (await ffd("diff", "policy.yaml")).exit_code == 0
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_staging_daemon_of_the_guide_runs_no_programs(tmp_path, monkeypatch):
     guide = read(Path(__file__).parents[2] / "docs/how-to/policy.md")
     (command,) = re.findall(r"`ffd (daemon run [^`]*)`,\swhich checks the file and runs no programs", guide)

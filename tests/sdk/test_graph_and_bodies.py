@@ -239,7 +239,7 @@ def test_new_code_warns_of_an_edited_sub_workflow_file(tmp_path):
     assert warning.startswith("your edits of inner.yaml are ignored")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_the_hints_lead_to_the_edited_workflow(tmp_path_factory):
     user = PageRunner(tmp_path_factory.mktemp("graph"))

@@ -175,7 +175,7 @@ def test_every_form_of_argument_gets_its_file(flow, daemon):
         assert [run[task][index].outputs["result"] for index in range(2)] == values
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 @pytest.mark.safety
 def test_the_cache_follows_the_content(flow, daemon, cli):

@@ -209,7 +209,7 @@ wr za ['yb'] za {'z': 1, 'a': 2}
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_selected_dict_keeps_its_order_and_only_its_tasks_miss_the_cache(user):
     assert user.run(ORDER) == 2
@@ -229,7 +229,7 @@ def main(config: dict = WEIGHTS):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_reordered_dict_is_a_miss(user):
     for order, reordered in (("za", []), ("az", ["constant", "whole"]), ("az", [])):
@@ -314,7 +314,7 @@ def test_an_edit_of_an_unsent_package_is_a_miss(user):
     assert "churn.features from outside" in retry.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_hit_from_another_checkout_compares_its_own_package(tmp_path):
     user = PageRunner(tmp_path)  # Without a daemon, each run has the environment of its command.

@@ -218,7 +218,7 @@ def main():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 @pytest.mark.safety
 def test_a_copy_whose_file_has_changed_gets_a_fresh_run_directory(tmp_path, cli):

@@ -85,6 +85,7 @@ async def finished(daemon: RealDaemon) -> int:
     return workflow
 
 
+@pytest.mark.full
 def test_files_go_only_with_the_setting_and_a_failure_is_shown_and_retried(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path) as world:

@@ -82,7 +82,7 @@ def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path
     assert {"name": "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "value": "90"} in old["env"]
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @pytest.mark.safety
 @pytest.mark.parametrize(("present", "absent"), [("run_claim", "checkpoint_claim"), ("checkpoint_claim", "run_claim")])
 def test_a_task_continues_only_if_its_checkpoints_outlive_its_pod(present: str, absent: str, tmp_path: Path) -> None:

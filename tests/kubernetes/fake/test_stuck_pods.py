@@ -279,6 +279,7 @@ class FaultyGang:
         return error_response(500, "InternalError", "etcdserver: request timed out")
 
 
+@pytest.mark.full
 @pytest.mark.safety
 @effort.each_seed((1,), fresh=5)
 async def test_a_large_gang_gets_through_mixed_faults(seed: int, tmp_path: Path) -> None:
