@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from support.effort import seeds
 
 from ffd.core import events as ev
 from ffd.core.commands import Approve, Restart, Retry
@@ -116,7 +117,8 @@ def random_tasks(random: Random) -> dict[str, Any]:
     return tasks
 
 
-@pytest.mark.parametrize("seed", range(120))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(120), fresh=0, quick=30))
 def test_a_run_with_a_failure_always_ends_and_stops_no_attempt(seed: int) -> None:
     random = Random(seed)
     tasks = {"broken": {"run": "x"}} | random_tasks(random)

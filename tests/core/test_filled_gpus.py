@@ -4,6 +4,7 @@ import random
 
 import pytest
 from msgspec.structs import replace
+from support.effort import seeds
 
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported
@@ -25,7 +26,8 @@ JOBS = (  # each with the number of GPUs that it needs
 )
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(40), fresh=0, quick=10))
 def test_every_job_runs_on_as_few_filled_gpus_as_it_can(seed: int) -> None:
     rng = random.Random(seed)
     filled = sorted(rng.sample(range(4), rng.randint(1, 4)))

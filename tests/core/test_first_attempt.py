@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from support.effort import seeds
 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
@@ -51,7 +52,8 @@ def test_a_timeout_in_the_queue_says_that_the_run_never_started():
 
 
 @pytest.mark.safety
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(10), fresh=0, quick=2))
 def test_only_a_run_without_any_attempt_is_cancelled_as_waiting(seed):
     random = Random(seed)
     cluster = Cluster(nodes(gpu_count=1), {"b": Behaviour(exit_code=1)})

@@ -5,6 +5,7 @@ from random import Random
 
 import msgspec
 import pytest
+from support.effort import seeds
 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Drain, Resume, Retry, Suspend, Uncordon
@@ -177,7 +178,8 @@ def observed(world, item):
     return unfinished_ms, held_ms, failures
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(40), fresh=0, quick=10))
 def test_parts_add_up_and_agree_with_the_usage_report(seed):
     for world in disturbed_run(seed):
         state = stored_state(world)

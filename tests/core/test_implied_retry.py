@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from support.effort import seeds
 
 from ffd.core import events as ev
 from ffd.core.model import AttemptId
@@ -78,7 +79,8 @@ def test_a_limit_on_the_run_time_holds(timeout: str, checkpoint: str, expected: 
     assert result(run(training(timeout, checkpoint), lambda number: slow if number == 1 else Behaviour())) == expected
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(20), fresh=0, quick=5))
 def test_a_bug_does_not_loop(seed: int) -> None:
     """After some healthy attempts, each one crashes within an hour, with or without saving a new checkpoint."""
     random = Random(seed)
@@ -97,7 +99,8 @@ def test_a_bug_does_not_loop(seed: int) -> None:
     assert ended_at_ms(cluster) < healthy_count * DAY_MS + DAY_MS + 3 * HOUR_MS
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(10), fresh=0, quick=2))
 def test_a_training_that_makes_progress_finishes(seed: int) -> None:
     random = Random(seed)
 

@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from support.effort import seeds
 
 from ffd.core.commands import Cancel, Done, Restart, Retry, SetPriority, SetQuota, SetTtl
 from ffd.core.events import AttemptStopping, subject_of
@@ -79,7 +80,8 @@ def test_a_notice_names_nothing_in_another_project() -> None:
     assert accepted.warnings == ("preempted 1 gang outside this project to make room for mine.1",)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(20), fresh=0, quick=5))
 def test_priority_never_stops_a_task_without_a_checkpoint_and_all_work_ends(seed: int) -> None:
     random = Random(seed)
     cluster = Cluster(nodes(gpu_count=4), {"main": Behaviour(run_ms=3_600_000)}, policy=Policy(preempt="checkpointed"))
@@ -159,7 +161,8 @@ def test_extending_a_failed_run_keeps_its_period_after_a_success() -> None:
     assert (run.live.row.state, listing(run.live).keep_ms) == ("succeeded", NEVER_MS)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", seeds(range(40), fresh=0, quick=10))
 def test_a_teammate_never_makes_a_run_expire_sooner(seed: int) -> None:
     """Compare a run with its twin, on which only the owner and an admin act."""
     random = Random(seed)

@@ -144,6 +144,7 @@ def test_a_missing_file_is_refused(flow):
         paths(flow["main"], data="typo")
 
 
+@pytest.mark.full
 def test_a_file_may_be_missing_only_if_when_can_skip_all_of_its_tasks(flow):
     assert paths(flow["partly_optional"], data="data") == ["data"]
     for name, params in [("partly_optional", {"data": "typo"}), ("optional_beside_typo", {})]:
