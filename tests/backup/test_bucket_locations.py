@@ -14,6 +14,7 @@ from support.servers.token_service import forward, http_server, token_service
 from ffd.plugins.blobs.s3 import RETRIES
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.server
 @pytest.mark.parametrize("kind", [minio_server, azurite, pytest.param(fake_gcs, marks=pytest.mark.full)])
 def test_a_backup_outlasts_throttling_and_restores(home: Path, monkeypatch, kind) -> None:

@@ -57,6 +57,7 @@ def s3_variables(tmp_path_factory) -> Iterator[dict[str, str]]:
         yield {**keys, "AWS_ENDPOINT_URL": server.endpoint, "AWS_REGION": REGION}
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(range(2), fresh=3)
 def test_runs_that_copy_through_s3_equal_runs_by_hand(runner, tmp_path, s3_variables, seed):
     features = Features(s3=s3_variables, bucket=f"s3://{BUCKET}/{seed}", index_url=runner.index_url)

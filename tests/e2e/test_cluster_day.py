@@ -11,6 +11,7 @@ from bench.full_cluster import checks
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 
+@pytest.mark.full
 def test_nothing_is_lost_or_doubled_across_a_kill() -> None:
     evidence, _, problems = anyio.run(cluster_day.run, 300)
     assert not any(problems.values()), problems

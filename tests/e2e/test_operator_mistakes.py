@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.safety]
 SECRET = "postgres://ffd:Zebra@127.0.0.1:1/ffd"
 
 
+@pytest.mark.full
 @pytest.mark.postgres
 def test_loss_accepted_by_a_standby_applies_to_the_next_leader(tmp_path: Path) -> None:
     """Restore a backup that was taken while the lease was held, so that the first daemon starts as a standby."""
@@ -45,6 +46,7 @@ def test_switch_to_an_outdated_store_is_rejected_until_the_state_is_copied(tmp_p
         assert echo(daemon, new) == new
 
 
+@pytest.mark.full
 @pytest.mark.postgres
 def test_accept_loss_discards_the_previous_store(tmp_path: Path) -> None:
     dsn = new_database("discarded")

@@ -64,6 +64,7 @@ def test_a_command_needs_the_exec_permission_while_it_runs(daemon: RealDaemon, s
         scenario.check_revocation(ssh, daemon.state.parent / "tokens.toml")
 
 
+@pytest.mark.full
 def test_a_command_runs_in_bash_if_the_task_has_it(ssh: Ssh, tmp_path: Path) -> None:
     (tmp_path / ".bashrc").write_text("echo startup file\n")
     work = {**TASK, "env": {"HOME": str(tmp_path), "SSH_CLIENT": "127.0.0.1 1 22", "SHLVL": "0"}}

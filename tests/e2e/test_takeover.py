@@ -152,7 +152,7 @@ async def _cut_off(pair: Pair) -> None:
     await pair.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_clients_fail_over_from_a_stopped_or_frozen_leader(tmp_path: Path) -> None:
     """Check that takeovers are transparent to a task's SDK calls, to `ffd logs -f` and to `Run.wait`."""
     anyio.run(_follow, Pair(tmp_path, "followers"))

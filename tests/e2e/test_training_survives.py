@@ -10,7 +10,6 @@ from support.e2e.training_scenario import check_training_locally
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
 
-@pytest.mark.full
 @effort.each_seed([1], fresh=1)
 def test_a_disturbed_run_ends_with_the_same_weights(seed: int, tmp_path: Path) -> None:
     check_training_locally(tmp_path, sys.executable, "train_numpy.py", 3, seed)

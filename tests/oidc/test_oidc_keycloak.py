@@ -47,6 +47,7 @@ def make_stale(address):
     return file
 
 
+@pytest.mark.full
 def test_browser_login_parallel_refresh_and_logout(address):
     assert "logged in as sso:member" in ffd("login", "--browser").stderr
     assert sorted(whoami()["groups"]) == ["sso:/operators", "sso:/research/llm"]
@@ -74,6 +75,7 @@ def test_device_login_and_a_session_that_the_provider_ends(address, monkeypatch)
     assert result.exit_code == 4 and f"run `ffd login {address}`" in result.stderr
 
 
+@pytest.mark.full
 def test_a_service_account_and_tokens_that_are_not_for_ffd(keycloak, address):
     job = keycloak.tokens(grant_type="client_credentials", client_id="ffd-ci", client_secret="test")
     assert connect(address, token=job["access_token"], project="ci").runs() == []

@@ -11,6 +11,7 @@ from support.slurm.slurm_user import slurm_user
 pytestmark = pytest.mark.safety
 
 
+@pytest.mark.full
 def test_a_job_script_gets_what_was_submitted_or_a_message_names_what_it_reads_late():
     with slurm_user("") as user:
         user.env["SETTING"] = "new"

@@ -1,4 +1,4 @@
-"""`./dev test` skips the listed tests, but keeps a case of each `safety` function, and CI skips nothing."""
+"""`./dev test` skips the listed tests, but keeps a case of each `safety` function, and CI runs them all."""
 
 import os
 import subprocess
@@ -64,7 +64,8 @@ def test_measuring_lists_costly_tests_and_slow_files_and_forgets_deleted_ones(ro
     assert list(costs.slow_files) == ["tests/test_b.py"]
 
 
-def test_only_a_plain_dev_test_skips_the_listed_tests() -> None:
+def test_ci_skips_the_listed_tests_only_on_the_compiled_core() -> None:
     assert "--skip-costly" in plans.TEST[-1].command
-    assert not any("--skip-costly" in stage.command for stage in [*plans.TEST_ALL, *plans.CI, *plans.full([])])
+    stages = [*plans.TEST_ALL, *plans.CI, *plans.full([])]
+    assert [stage for stage in stages if "--skip-costly" in stage.command] == plans.select(plans.CI, ["compiled"])[1:]
     assert [stage.name for stage in plans.TEST_ALL] == [stage.name for stage in plans.TEST]

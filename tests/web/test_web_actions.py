@@ -65,6 +65,7 @@ def test_a_reader_asks_for_notices_about_a_run(page, tmp_path):
         assert api(daemon, "notify", "POST", {}, Authorization="Bearer reader")["runs"][0]["on"] == ["problem", "end"]
 
 
+@pytest.mark.full
 def test_a_bulk_cancel_affects_only_the_counted_runs_and_rounds(daemon, page):
     runs = [daemon.submit({"name": "finetune", "tasks": {"t": LONG}}) for _ in range(11)]
     foreign = api(daemon, "workflows", "POST", {"name": "tune", "tasks": {"t": LONG}}, Authorization="Bearer writer")

@@ -120,7 +120,7 @@ def limits(daemon):
     return {key: tuple(map(quota.get, fields)) for key, quota in quotas(daemon).items()}
 
 
-@pytest.mark.ci_cases(2)
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("period", "since", "by", "token"),
     [

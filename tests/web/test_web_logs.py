@@ -53,7 +53,7 @@ def printed(daemon, tmp_path_factory):
     return finished(daemon, f"cat '{path}'")
 
 
-@pytest.mark.ci_cases(1)
+@pytest.mark.full
 @pytest.mark.parametrize(("width", "height"), [(1280, 800), (390, 800)])
 def test_a_search_finds_what_the_command_finds_and_each_match_opens_in_view(daemon, printed, browser, width, height):
     expected = ffd_logs(daemon, printed, "--grep", "WARNING").decode().splitlines()

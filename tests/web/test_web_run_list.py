@@ -78,6 +78,7 @@ def scrolls_sideways(page):
     return page.locator("html, .scroll").evaluate_all("boxes => boxes.some(box => box.scrollWidth > box.clientWidth)")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("width", [1400, 800])
 def test_twelve_runs_are_in_view_and_nothing_scrolls_sideways(site, page, width):
     show(page, site, width)

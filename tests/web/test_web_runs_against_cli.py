@@ -92,6 +92,7 @@ def test_the_figures_of_a_run_and_its_task_are_those_of_the_command(site, page):
     assert float(took.removesuffix("s")) == pytest.approx(seconds, abs=0.051 if seconds < 10 else 1)
 
 
+@pytest.mark.full
 def test_floats_are_shown_as_the_task_gets_them(site, page):
     script = "echo ${{ params.scale }} ${{ params.big }} ${{ matrix.c }} ${{ item }}"
     params = {"scale": 1.0, "big": 1e16, "count": 1, "layers": [1.0, {"p": 2.0}]}

@@ -7,7 +7,7 @@
 * `slow_files` has the checksum of each file that contains only `slow` tests. Such a file is not even imported. After an
   edit, its checksum differs, so a fast test that you add to the file does run.
 
-An outdated list loses no test, because CI does not use the list.
+An outdated list loses no test, because CI runs all fast tests in plain Python.
 """
 
 import resource

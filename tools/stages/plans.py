@@ -66,7 +66,8 @@ STATIC_CHECKS = [
     static_check("shell", "./dev lint-shell"),
 ]
 FAST = "./dev pytest -m 'not slow'"
-TEST = [*STATIC_CHECKS, pytest("pytest", f"{FAST} -p tools.stages.costly_tests --skip-costly")]
+SKIP_COSTLY = "-p tools.stages.costly_tests --skip-costly"
+TEST = [*STATIC_CHECKS, pytest("pytest", f"{FAST} {SKIP_COSTLY}")]
 TEST_ALL = [*STATIC_CHECKS, pytest("pytest", FAST)]
 
 CI = [
@@ -74,11 +75,11 @@ CI = [
     PACKAGES,
     background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
     WHEEL,
-    background("collect", f"{BIN}/python -m tools.stages.tier_files", after=["packages"]),
-    Stage("test", ["./dev", "test", "--all"], is_gate=True, always_runs=True),
+    background("collect", f"{BIN}/python -m tools.stages.tier_files"),  # It also compiles the tests for all workers.
+    Stage("test", ["./dev", "test", "--all"], after=["collect"], is_gate=True, always_runs=True),
     pytest("slow", SLOW, [f"@{SLOW_FILES}"], after=["packages", "collect"]),
     # These use the CPU while the server tests wait.
-    pytest("compiled", "nice ./dev test-compiled -O0 -n 0", CORE, after=["wheel"], in_background=True),
+    pytest("compiled", f"nice ./dev test-compiled -O0 -n 0 {SKIP_COSTLY}", CORE, after=["wheel"], in_background=True),
     background("docs", "nice ./dev docs"),
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),

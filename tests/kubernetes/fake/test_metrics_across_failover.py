@@ -104,6 +104,7 @@ async def run(directory: Path, settings: str) -> None:
                 print(*head.lines, sep="\n")
 
 
+@pytest.mark.full
 def test_no_point_is_lost_or_repeated(tmp_path: Path) -> None:
     with s3_server(tmp_path) as s3, tempfile.TemporaryDirectory(prefix="ffd-") as directory:
         settings = f'[postgres]\ndsn = "{new_database("metrics")}"\n[cold_logs]\nstore = "blobs"\ninterval_ms = 1_000\n'

@@ -78,6 +78,7 @@ def test_conformance(check: Check, plane: ControlPlane, kubeconfig: Path, tmp_pa
     asyncio.run(scenario())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
 def test_workflow_runs_on_real_control_plane(
     namespace: str, plane: ControlPlane, kubeconfig: Path, tmp_path: Path

@@ -56,8 +56,9 @@ class Kubelets(LocalMachine):
         self._plane.kubectl("patch", "node", node, "--subresource=status", "--patch", json.dumps(change))
 
 
+@pytest.mark.full
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("faults", ["each-once", pytest.param("all", marks=pytest.mark.full)])
+@pytest.mark.parametrize("faults", ["each-once", "all"])
 def test_a_disturbed_run_ends_with_the_same_weights(
     faults: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
