@@ -219,7 +219,7 @@ def _is_user_process(pid: int) -> bool:
     command = _read(f"/proc/{pid}/cmdline")
     is_session = "FFD_EXEC_ID=" in command or "FFD_EXEC_ID" in _environment(pid)
     words = command.split("\0")
-    is_script = words[1:3] == ["-I", "-S"] and _FFD_SCRIPT.match("\0".join(words[3:5]))
+    is_script = words[1:3] == ["-I", "-S"] and _FFD_SCRIPT.match("\0".join(words[3:6]))
     is_ray = _RAY_SYSTEM.search(command) and "FFD_SPARED" in _environment(pid)
     return bool(command) and not (is_session or is_script or is_ray or command.startswith("/ffd/sidecar/"))
 
