@@ -53,6 +53,14 @@ def queue_a_job(user: User) -> None:
     until(lambda: user.jobs("--states=PENDING"), "a queued job")
 
 
+def start_the_queued_job(user: User) -> None:
+    """Free the GPUs once the daemon has copied itself. An earlier job would run the old version."""
+    [store_dir] = user.home.glob(".local/share/ffd/slurm/*")
+    guard = store_dir / layout.GUARD
+    until(lambda: guard.exists() and f"/{__version__}-" in guard.read_text(), "the new copy")
+    user.cluster.run("scancel", "--name=other")
+
+
 def with_other_paths(directory: Path) -> Path:
     """Write this version's sources to `directory` as `OTHER_VERSION`, whose worker and its scripts have other paths."""
     shutil.copytree(ROOT / "ffd", directory / "ffd", ignore=shutil.ignore_patterns("*.pyc.*"))
@@ -109,7 +117,7 @@ def test_a_real_installation_is_upgraded_as_the_manual_says(method: str) -> None
         installation.upgrade()
         user.env["PATH"] = installation.path
         user.start_daemon()
-        user.cluster.run("scancel", "--name=other")
+        start_the_queued_job(user)
         assert user.wait("queued") == "succeeded"
         assert user.causes("queued") == {("a", 0): [""]}
         assert queued_token in user.ffd("events", "queued")  # A node's name ends with its job's token.
@@ -134,10 +142,7 @@ def upgrade_under_jobs(old: Path, version: str) -> None:
 
         install_for(user, ROOT)
         user.start_daemon()
-        [store_dir] = user.home.glob(".local/share/ffd/slurm/*")
-        guard = store_dir / layout.GUARD
-        until(lambda: guard.exists() and f"/{__version__}-" in guard.read_text(), "the new copy")
-        user.cluster.run("scancel", "--name=other")
+        start_the_queued_job(user)
         assert user.wait("queued") == "succeeded"
         assert user.jobs_count() == jobs_count
         scenario.check_copy()
