@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.e2e.installations import METHODS, UV_TOOL, Installation
+from support.e2e.installations import METHODS, UV_TOOL, VENV, Installation
 from support.e2e.releases import NEWEST
 from support.e2e.stored_work import StoredWork
 from support.e2e.upgrade_scenario import Scenario
@@ -46,7 +46,7 @@ def test_nothing_is_lost_or_run_twice(home: Path, method: str) -> None:
 
         scenario.check_copy()
         scenario.check_exec_and_stack()
-        scenario.finish()
+        scenario.finish(keeps_old_sdk=method == VENV)
         work.check()
         doubts = json.loads(scenario.output("get", "stale", "-o", "json"))["doubts"]
         assert [doubt["kind"] for doubt in doubts] == ["artifact"]

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.e2e.installations import METHODS, Installation
+from support.e2e.installations import METHODS, VENV, Installation
 from support.e2e.releases import NEWEST, ROOT, for_live_upgrades, install, unpack_release
 from support.e2e.stored_work import StoredWork
 from support.e2e.upgrade_scenario import Scenario
@@ -123,7 +123,7 @@ def test_a_real_installation_is_upgraded_as_the_manual_says(method: str) -> None
         assert queued_token in user.ffd("events", "queued")  # A node's name ends with its job's token.
         scenario.check_copy()
         scenario.check_exec_and_stack()
-        scenario.finish()
+        scenario.finish(keeps_old_sdk=method == VENV)
         work.check()
         user.wait_until_nothing_is_left()
 
@@ -153,6 +153,6 @@ def upgrade_under_jobs(old: Path, version: str) -> None:
         backup = scenario.ffd("backup", "create", str(user.home / "backup"))
         assert f"work directory {user.home}/.local/share/ffd/slurm" in backup
         user.wait_until_nothing_is_left()
-        copies = store_dir / layout.COPIES
+        [copies] = user.home.glob(f".local/share/ffd/slurm/*/{layout.COPIES}")
         until(lambda: len(os.listdir(copies)) == 1, "the removal of the earlier copy")
         assert os.listdir(copies)[0].startswith(f"{__version__}-")

@@ -116,13 +116,17 @@ class Scenario:
         stacks = self.ffd("stack", f"{self.name}/staged")
         assert "wait_for_gate" in stacks and "wrapper" not in stacks, stacks
 
-    def finish(self) -> None:
-        """Release the tasks, and check their results and logs."""
+    def finish(self, keeps_old_sdk: bool = False) -> None:
+        """Release the tasks, and check their results and logs.
+
+        `keeps_old_sdk` means that the run's PATH leads to an environment in which the old release is still installed.
+        """
+        sdk_version = self._old_version if keeps_old_sdk else __version__
         (self._shared / "gate").touch()
         self.ffd("wait", self.name, "--timeout", "180s")
         logs = self.ffd("logs", self.name)
         for line in (f"waiting with {self._old_version}", "finished attempt 1"):
             assert logs.count(line) == len(RUNNING), logs
-        for line in ("read staged late", "got 42 42 0.5", f"running with {__version__}"):
+        for line in ("read staged late", "got 42 42 0.5", f"running with {sdk_version}"):
             assert line in logs, logs
         assert "token ***" in logs, logs
