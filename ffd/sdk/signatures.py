@@ -1,11 +1,11 @@
-"""Read a user's function without evaluating its annotations, which may name what only a type checker imports."""
+"""Read the signature of a user's function, whose annotations may name what only a type checker imports."""
 
 from __future__ import annotations
 
 import inspect
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, get_type_hints
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
@@ -16,10 +16,11 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
-def written_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a function or class. From Python 3.14 on, they are all text."""
-    if sys.version_info < (3, 14):
-        return getattr(owner, "__annotations__", {})
-    from annotationlib import Format, get_annotations
+def type_hints(owner: Any) -> dict[str, Any]:
+    """Return the resolved annotations of a function or class. Only the `T` of `Pickled[T]` may be unknown."""
+    try:
+        return get_type_hints(owner)
+    except (NameError, TypeError):
+        from ffd.sdk._authoring.old_unions import hints_with_unions
 
-    return get_annotations(owner, format=Format.STRING)
+        return hints_with_unions(owner)

@@ -55,7 +55,7 @@ from ffd.sdk._authoring.placeholders import (
     refuse_pickled,
     value_of,
 )
-from ffd.sdk.signatures import signature_of
+from ffd.sdk.signatures import signature_of, type_hints
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.typed_calls import TypedCall
@@ -683,12 +683,7 @@ def may_be_json(hint: Any) -> bool:
 def hints_of(owner: Any) -> dict[str, Any]:
     """Return the resolved annotations of a function or class. `Pickled[T] | None` counts as `Pickled[T]`."""
     try:
-        try:
-            hints = typing.get_type_hints(owner)
-        except (NameError, TypeError):
-            from ffd.sdk._authoring.old_unions import hints_with_unions
-
-            hints = hints_with_unions(owner)
+        hints = type_hints(owner)
     except (AttributeError, NameError, SyntaxError, TypeError) as error:
         raise AuthoringError(f"cannot resolve the annotations of {owner.__name__}: {error}") from None
     return {name: without_optional_pickled(hint) for name, hint in hints.items()}

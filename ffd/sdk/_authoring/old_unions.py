@@ -13,8 +13,6 @@ import types
 import typing
 from typing import Any
 
-from ffd.sdk.signatures import written_annotations
-
 _UNION = "_ffd_union"
 
 
@@ -35,7 +33,7 @@ def hints_with_unions(owner: Any) -> dict[str, Any]:
     for each in reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]:
         variables = getattr(each, "__globals__", None) or getattr(sys.modules.get(each.__module__), "__dict__", {})
         rewritten = {}
-        for name, hint in written_annotations(each).items():
+        for name, hint in _written_annotations(each).items():
             text = getattr(hint, "__forward_arg__", hint)
             if isinstance(text, str):
                 text = ast.unparse(_UnionRewriter().visit(ast.parse(text)))
@@ -44,3 +42,12 @@ def hints_with_unions(owner: Any) -> dict[str, Any]:
         holder.__annotations__ = rewritten
         hints.update(typing.get_type_hints(holder, variables, {_UNION: typing.Union}))
     return hints
+
+
+def _written_annotations(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a function or class. From Python 3.14 on, they are all text."""
+    if sys.version_info < (3, 14):
+        return getattr(owner, "__annotations__", {})
+    from annotationlib import Format, get_annotations
+
+    return get_annotations(owner, format=Format.STRING)
