@@ -29,6 +29,7 @@ rpc_public_addr = "127.0.0.1:{rpc_port}"
 rpc_secret = "{secret}"
 s3_api = {{s3_region = "{region}", api_bind_addr = "127.0.0.1:{port}"}}
 """
+MINIO_CONSOLE_PORT = 13_333  # MinIO refuses to serve on it, even if its console is off.
 PORT_OPTIONS = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
 
 
@@ -76,7 +77,7 @@ class S3Server(Server):
 class MinioServer(S3Server):
     def __init__(self, directory):
         home = installed("minio", "bin/minio", lambda path: from_conda_forge(path, "minio-server=2025.01.20.14.49.07"))
-        self.port = free_ports(1)[0]
+        self.port = next(port for port in free_ports(2) if port != MINIO_CONSOLE_PORT)
         self.endpoint = f"http://127.0.0.1:{self.port}"
         (directory / "data" / BUCKET).mkdir(parents=True, exist_ok=True)
         command = [
