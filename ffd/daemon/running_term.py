@@ -122,7 +122,7 @@ class RunningTerm(LoadedTerm):
         deps = self._deps
         number = self.commits.durable
         self.submitter_envs.recover()
-        self.checks.records.recover()
+        await self.checks.records.recover()
         self.controller.triggers = await self.records.cached(TRIGGERS)
         alive_at = await self.records.get(ALIVE_RECORD)
         self._recovery_inputs[:0] = self.controller.clock_watch.first_inputs(alive_at)

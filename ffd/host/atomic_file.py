@@ -4,7 +4,9 @@ The SDK and the process supervisor cannot import this module, because they run w
 """
 
 import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import BinaryIO
 
 
 def replace_file(
@@ -17,14 +19,21 @@ def replace_file(
         mode: The file's permissions, before the umask is applied.
         offset: The size of a hole before `content`.
     """
+    with replacing(path, durable=durable, mode=mode) as file:
+        if offset:
+            file.seek(offset)
+        file.write(content)
+
+
+@contextmanager
+def replacing(path: str | os.PathLike[str], *, durable: bool, mode: int) -> Iterator[BinaryIO]:
+    """Yield a temporary file, which becomes `path` if the block succeeds."""
     directory = os.path.dirname(path) or "."
     temporary = f"{directory}/.{os.urandom(8).hex()}.new"  # several threads or machines may write at once
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
         with open(descriptor, "wb") as file:
-            if offset:
-                file.seek(offset)
-            file.write(content)
+            yield file
             if durable:
                 file.flush()
                 os.fsync(descriptor)

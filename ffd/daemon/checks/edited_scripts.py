@@ -65,7 +65,7 @@ async def edited_scripts(
         return {}, []
     record = records.record_of(row)
     edited: dict[str, tuple[str, ...]] = {}
-    unnamed = partial(UnnamedEdits, sources, row, specs=(spec, updated or spec))
+    unnamed = partial(UnnamedEdits, sources, row, await sources.entry_of(row), specs=(spec, updated or spec))
     _, unread = await reader.read(lambda: edited.update(_find(row, spec, tasks, data, record, unnamed)))
     return edited.copy(), unread
 

@@ -42,7 +42,7 @@ class RunChecks:
         self._reader = reader = FileReader()
         self._links = CheckpointLinks(deps, term.state, reader)
         self._models = OverwrittenModelsCheck(term.state, reader)
-        self.sources = SubmittedSources(deps, term.state, reader)
+        self.sources = SubmittedSources(deps, term.state, reader, term.records)
         self._aliases = CheckpointAliases(reader)
         self._directories = ArtifactDirectories(term.state, reader, self.sources)
         self.records = SubmittedFiles(deps, term.state, reader, self.sources)

@@ -85,11 +85,12 @@ class EditedLaunch:
         self.launch = launch
         self._stored = view.stored
         self._copies = copies
-        self._named = {key: file for file in named if (key := view.stored.find(visit(file.path)))}
+        listed = {key: file for file in named if (key := view.stored.find(visit(file.path)))}
+        self._named = {key: file for key, file in listed.items() if view.stored.text_of_key(key) is not None}
         keys = dict.fromkeys((*self._named, *differing[:COMPARED_COUNT]))
         self._verdicts = {key: _verdict(view, key) for key in keys}
         older = [key for key in keys if self._verdicts[key] == OLDER]
-        self._texts = {key: self._stored.text_of_key(key) for key in (*self._named, *older)}
+        self._texts = {key: self._stored.text_of_key(key) or b"" for key in (*self._named, *older)}
         self._scripts = [key for key in self._named if self._is_foreign_code(key)]
         hooked = [key for key in older if not self._is_foreign_code(key)]
 

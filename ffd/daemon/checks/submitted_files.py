@@ -8,6 +8,7 @@
 | A file that a task appears to write        | Nothing happens                                                  |
 
 The record is written to `<state>/submitted-files/<workflow>` before the run is committed, and deleted with the run.
+If that fails, or the record has a job's script, it is also committed in the run's entry (see `submitted_sources`).
 A retry and a restart record the files again, because the user asks for their current content. The
 record's `file_history` keeps the versions that earlier launches got.
 
@@ -149,11 +150,11 @@ class SubmittedFiles:
         self._reading: dict[frozenset[str], tuple[asyncio.Event, float]] = {}  # by paths, the end and start of a read
         self._reader = reader
 
-    def recover(self) -> None:
+    async def recover(self) -> None:
         """Load the records of unfinished runs, and delete those of submissions that were never committed."""
         if self._directory is None:
             return
-        self._sources.recover()
+        entries = await self._sources.recover()
         for path in self._directory.glob("*"):
             if not path.name.isdecimal() or (workflow := int(path.name)) >= self._state.next_workflow:
                 with suppress(OSError):
@@ -162,6 +163,10 @@ class SubmittedFiles:
                 self._records[workflow] = record
                 if record.first_attempt is not None:
                     self._in_use.start(workflow, record)
+        for workflow, entry in entries.items():
+            committed = msgspec.json.decode(entry.named_files or b"{}", type=Record)
+            if committed.at_ms > self._records.get(workflow, Record()).at_ms:
+                self._records[workflow] = committed
 
     def record_of(self, row: Workflow) -> Record:
         """Return a run's record if its history is complete, or else an empty one."""
@@ -194,6 +199,7 @@ class SubmittedFiles:
             return attachment
         new_search = partial(NamedFiles, (*spec.tasks, *spec.finally_tasks), params, base_dir)
         previous = self.record_of(run) if run else None
+        entry = await self._sources.entry_of(run) if run else None
         was_running = run is not None and not run.ended_at_ms
         record = Record()
         if new_search().words:
@@ -213,16 +219,17 @@ class SubmittedFiles:
             return attachment
 
         def save_before_commit(answer: Answer | FfdError | None) -> Changes:
+            changes = dict(attachment(answer)) if attachment else {}
             if isinstance(answer, Accepted | Done) and not answer.duplicate and answer.workflow in self._live:
                 row = self._live[answer.workflow].row
-                self._sources.accept(row, submission, is_midway=was_running)
-                if has_record and not keeps_record:
-                    self._accept(row, record, previous)
-            return attachment(answer) if attachment else {}
+                named_files = self._accept(row, record, previous) if has_record and not keeps_record else b""
+                changes |= self._sources.accept(row, entry, submission, was_running, named_files)
+            return changes
 
         return save_before_commit
 
-    def _accept(self, row: Workflow, record: Record, previous: Record | None) -> None:
+    def _accept(self, row: Workflow, record: Record, previous: Record | None) -> bytes:
+        """Make `record` the run's record. Return its encoding if that must be committed with the command."""
         record.at_ms = self._deps.clock.wall_ms()
         if previous is not None:
             record.history = previous.history
@@ -231,7 +238,8 @@ class SubmittedFiles:
         if replaced := self._records.get(row.id):
             self._in_use.end(row.id, replaced, record.at_ms)
         self._records[row.id] = record
-        self._save(row.id)
+        is_saved = self._save(row.id, may_sync=False)
+        return b"" if is_saved and not self.keeps_script(row.id) else msgspec.json.encode(record)
 
     def submission_warnings(self, workflow: int) -> tuple[str, ...]:
         record = self._records.get(workflow)
@@ -430,16 +438,18 @@ class SubmittedFiles:
             self._deps.log.error("cannot read the record of a run's files", path=str(path), reason=str(error))
             return None
 
-    def _save(self, workflow: int) -> None:
-        """Write a run's record. If that fails, this daemon still has it in memory."""
+    def _save(self, workflow: int, may_sync: bool = True) -> bool:
+        """Write a run's record, and return whether that worked. If not, this daemon still has it in memory."""
         assert self._directory is not None
         path = self._directory / str(workflow)
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             content = msgspec.json.encode(self._records[workflow])
-            replace_file(path, content, durable=self.keeps_script(workflow), mode=0o600)
+            replace_file(path, content, durable=may_sync and self.keeps_script(workflow), mode=0o600)
         except OSError as error:
             self._deps.log.error("cannot save the record of a run's files", path=str(path), reason=error.strerror)
+            return False
+        return True
 
 
 def _names_where(is_found: Callable[..., bool], base_dir: str, versions: NamedVersions) -> list[str]:

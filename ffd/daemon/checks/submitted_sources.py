@@ -19,7 +19,7 @@ import asyncio
 import os
 import threading
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -27,6 +27,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import anyio.to_thread
+import msgspec
 from msgspec.structs import replace
 
 from ffd.core.effects import Launch, Submitted, SubmittedFile
@@ -44,13 +45,15 @@ from ffd.daemon.checks.script_copies import EditedLaunch, is_shell_script, writt
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.search import Files, Search, is_storable, signature_of
-from ffd.host.submitted.store import Entry, SourceStore, Submission, delete_copies
+from ffd.host.submitted.selection import SOURCE_SUFFIXES, Selection, is_storable
+from ffd.host.submitted.store import Entry, Files, SourceStore, Submission, delete_copies, statuses_of
 from ffd.host.submitted.texts import FOREVER_NS, StoredSet, TaskView, key_of, mark_written
 from ffd.plugins.interfaces import optional
+from ffd.plugins.interfaces.records import Changes, Records
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, join_path
 
+ENTRIES = "submitted/"  # the prefix of the records that hold the runs' entries
 ROOTS_COUNT = 8  # the submit directory, and working directories
 OUTPUTS_COUNT = 50
 REMEMBERED_COUNT = 8  # searches
@@ -66,6 +69,7 @@ SharedRead = Callable[[Callable[[], Launch]], Awaitable[tuple[Launch | None, lis
 class _Found(NamedTuple):
     started_ms: float  # by the monotonic clock
     started_at_ns: int
+    root: str
     files: Files
 
 
@@ -85,14 +89,17 @@ class _Run:
 class SubmittedSources:
     """The stored files of all runs. Use it only if tasks share the daemon's files."""
 
-    def __init__(self, deps: Dependencies, state: State, reader: FileReader) -> None:
+    def __init__(self, deps: Dependencies, state: State, reader: FileReader, records: Records) -> None:
         self._deps = deps
+        self._records = records
         self._state = state
         self._reader = reader
         self._runs: dict[int, _Run] = {}
         self._found: dict[str, _Found] = {}  # by directory, its last search
         self._searching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._other_stores: dict[str, SourceStore] = {}  # of earlier runtimes
+        self._entries: dict[int, Entry] | None = None  # of all runs, from the first deletion on
+        self._loading = asyncio.Lock()
 
     @cached_property
     def _local_runs_dir(self) -> str:
@@ -111,65 +118,99 @@ class SubmittedSources:
     def _now_ns(self) -> int:
         return self._deps.clock.wall_ms() * MS_NS
 
-    def recover(self) -> None:
-        for workflow, live in self._state.workflows.items():
-            if live.row.base_dir and (entry := self._entry_of(live.row)):
+    async def recover(self) -> dict[int, Entry]:
+        """Load and return the entries of the unfinished runs."""
+        rows = {workflow: live.row for workflow, live in self._state.workflows.items() if live.row.base_dir}
+        recorded = {workflow: entry async for workflow, entry in self._scan(min(rows))} if rows else {}
+        for workflow, row in rows.items():
+            if entry := self._completed(row, recorded.get(workflow)):
                 self._runs[workflow] = _Run(entry, self._store)
+        return {workflow: run.entry for workflow, run in self._runs.items()}
 
-    def _entry_of(self, row: Workflow) -> Entry | None:
-        run = self._runs.get(row.id)
-        entry = run.entry if run else self._store.load(row.id)
-        return entry if entry and entry.accepted_at_ms == row.accepted_at_ms else None
+    async def _scan(self, first: int) -> AsyncIterator[tuple[int, Entry]]:
+        after = _record_key(first - 1)
+        while page := await self._records.scan(ENTRIES, after=after):
+            after = page[-1][0]
+            for key, value in page:
+                yield int(key.removeprefix(ENTRIES)), msgspec.json.decode(value, type=Entry)
+
+    async def entry_of(self, row: Workflow) -> Entry | None:
+        """Return the entry of a run, which may have ended."""
+        if self._deps.variables_dir is None:
+            return None
+        if run := self._runs.get(row.id):
+            return run.entry
+        value = await self._records.get(_record_key(row.id))
+        return self._completed(row, msgspec.json.decode(value, type=Entry) if value else None)
+
+    def _completed(self, row: Workflow, recorded: Entry | None) -> Entry | None:
+        """Return a run's entry. Its file has what the launches have added, and all of an entry of 0.12.0."""
+        saved = self._store.load(row.id)
+        if saved is None or saved.accepted_at_ms != row.accepted_at_ms:
+            return recorded
+        return replace(saved, submissions=recorded.submissions, named_files=recorded.named_files) if recorded else saved
 
     # ------------------------------------------------------------------------------------------------------ submission
 
     async def read(
         self, spec: Spec, base_dir: str, named: Iterable[SubmittedFile], received_ms: float
     ) -> tuple[Submission | None, list[str]]:
-        """Store the source files below `base_dir` and the `named` ones. Also return the paths that did not answer.
+        """Store the files of the project at `base_dir` and the `named` ones. Also return the paths that did not answer.
 
+        Raise Unavailable if that fails, or if code or settings did not answer, because the run could then take an edit.
         Requests share a search that began after they were received, as those of a batch do.
         """
         scripts = [file.path for file in named if not is_data(file)]
         work = partial(self._add, _roots(spec, base_dir), scripts, received_ms)
         try:
             async with self._searching.setdefault(base_dir, asyncio.Lock()):
-                return await self._reader.read(work)
+                submission, unread = await self._reader.read(work)
         except OSError as error:
             raise _storage_error(error) from None
+        if submission is None or any(path.endswith(SOURCE_SUFFIXES) for path in unread):
+            raise Unavailable(
+                f"cannot store the submitted files, because {some(unread or [base_dir])} did not answer in time",
+                hint="check that file system, and try again",
+            )
+        return submission if submission.packs else None, unread
 
-    def _add(self, roots: list[str], scripts: list[str], received_ms: float) -> Submission | None:
-        files: Files = {}
-        read_at_ns = self._now_ns()
-        root = os.path.realpath(visit(roots[0]))
-        for directory in map(os.path.realpath, map(visit, roots)):
-            is_covered = any(key.startswith(f"{directory}/") for key in files)
-            if directory == root or (not is_covered and is_storable(directory, root)):
+    def _add(self, roots: list[str], scripts: list[str], received_ms: float) -> Submission:
+        base_dir = os.path.realpath(visit(roots[0]))
+        project = self._search(base_dir, received_ms)
+        files = dict(project.files)
+        read_at_ns = project.started_at_ns
+        for directory in map(os.path.realpath, map(visit, roots[1:])):
+            if not any(key.startswith(f"{directory}/") for key in files) and is_storable(directory, base_dir):
                 found = self._search(directory, received_ms)
                 files |= found.files
                 read_at_ns = min(read_at_ns, found.started_at_ns)
-        for key in map(key_of, map(visit, scripts)):
-            if key not in files and is_storable(os.path.realpath(key), root) and (signature := signature_of(key)):
-                files[key] = signature
-        return self._store.add(files, read_at_ns) if files else None
+        keys = [key for key in map(key_of, map(visit, scripts)) if key not in files]
+        files |= statuses_of(key for key in keys if is_storable(os.path.realpath(key), base_dir))
+        return self._store.add(project.root, files, read_at_ns) if files else Submission(read_at_ns)
 
     def _search(self, directory: str, received_ms: float) -> _Found:
         found = self._found.get(directory)
         if found is None or found.started_ms <= received_ms:
-            found = _Found(self._deps.clock.monotonic_ms(), self._now_ns(), Search(directory, self._store.path).files)
+            started_ms = self._deps.clock.monotonic_ms()
+            started_at_ns = self._now_ns()
+            selection = Selection(directory, own=os.path.realpath(f"{self._store.path}/../.."))
+            found = _Found(started_ms, started_at_ns, selection.root, statuses_of(selection.files))
             if len(self._found) >= REMEMBERED_COUNT:
                 self._found.clear()
             self._found[directory] = found
         return found
 
-    def accept(self, row: Workflow, submission: Submission | None, is_midway: bool) -> None:
-        """Make `submission` the files of a run from now on. Call this before the command is committed.
+    def accept(
+        self, row: Workflow, earlier: Entry | None, submission: Submission | None, is_midway: bool, named_files: bytes
+    ) -> Changes:
+        """Make `submission` the files of a run from now on, and return the record to commit with the command.
 
-        `is_midway` means that the run has not ended, and that its tasks continue with these files.
+        `earlier` is the run's entry before a retry or a restart. `is_midway` means that the run has not ended, and that
+        its tasks continue with these files.
         """
-        entry = self._entry_of(row)
-        if entry is None and submission is None:
-            return
+        entry = self._runs[row.id].entry if row.id in self._runs else earlier
+        if entry is None and submission is None and not named_files:
+            return {}
         entry = entry or Entry(row.accepted_at_ms)
         submission = submission or Submission(self._now_ns())
         submission.since_ms = self._deps.clock.wall_ms()
@@ -177,11 +218,15 @@ class SubmittedSources:
         submission.is_midway = is_midway
         if not is_midway:
             entry.first_launch_at_ns = 0
+        entry.named_files = named_files or entry.named_files
         self._runs[row.id] = _Run(entry, self._store)
-        self._save(row.id, entry)
+        if self._entries is not None:
+            self._entries[row.id] = entry
+        self._store.unaccepted.discard(submission)
+        return {_record_key(row.id): msgspec.json.encode(entry)}
 
     def _save(self, workflow: int, entry: Entry) -> None:
-        """Write a run's entry. If that fails, this daemon still has it in memory."""
+        """Write what a launch has added to a run's entry. If that fails, this daemon still has it in memory."""
         try:
             self._store.save(workflow, entry)
         except OSError as error:
@@ -203,9 +248,8 @@ class SubmittedSources:
         """Return whether the stored text itself is among the paths that `prepare` could not read."""
         return bool(unread) and self._store.path in unread
 
-    def for_result(self, row: Workflow, at_ms: int) -> TaskView | None:
-        """Return the files with which a run's tasks started at a time, or None if they are unknown. This blocks."""
-        entry = self._entry_of(row)
+    def for_result(self, entry: Entry | None, at_ms: int) -> TaskView | None:
+        """Return the files with which a run's tasks started at a time, or None if they are unknown."""
         earlier = [each for each in entry.submissions if each.since_ms <= at_ms] if entry else []
         if not earlier or not earlier[-1].packs:
             return None
@@ -304,18 +348,43 @@ class SubmittedSources:
             threading.Thread(target=delete_copies, args=(replace(run.entry),), daemon=True).start()
             run.entry.copies = []
 
-    async def delete(self, workflows: Sequence[int], runs_dir: str) -> None:
-        """Delete the files of runs that are gone. `runs_dir` is that of their runtime, or "" for the local one."""
+    async def delete(self, workflows: Sequence[int], runs_dir: str) -> Changes:
+        """Delete the files of runs that are gone, and return the deletions of their records.
+
+        `runs_dir` is that of their runtime, or "" for the local one.
+        """
         if self._deps.variables_dir is None:
-            return
+            return {}
         runs_dir = runs_dir or self._local_runs_dir
         store = self._store
         if runs_dir != os.path.dirname(store.path):
             store = self._other_stores.setdefault(runs_dir, SourceStore(runs_dir, self._local_runs_dir))
         try:
-            await anyio.to_thread.run_sync(store.delete, workflows, abandon_on_cancel=True)
+            entries = await self._all_entries()
+            for workflow in workflows:
+                entries.pop(workflow, None)
+            await anyio.to_thread.run_sync(store.delete_unused, workflows, entries, abandon_on_cancel=True)
         except OSError as error:
             self._deps.log.error("cannot delete submitted files", path=store.path, reason=str(error))
+        return dict.fromkeys(map(_record_key, workflows))
+
+    async def _all_entries(self) -> dict[int, Entry]:
+        async with self._loading:
+            if self._entries is None:
+                # From now on, `accept` adds to it. Some of these entries may not be committed yet.
+                entries = self._entries = {workflow: run.entry for workflow, run in self._runs.items()}
+                try:
+                    stored = await anyio.to_thread.run_sync(self._store.load_all)
+                    stored |= {workflow: entry async for workflow, entry in self._scan(first=1)}
+                except BaseException:
+                    self._entries = None
+                    raise
+                entries |= stored | entries
+            return self._entries
+
+
+def _record_key(workflow: int) -> str:
+    return f"{ENTRIES}{workflow:019d}"
 
 
 def _mark_all(store: str, keys: Iterable[str]) -> None:

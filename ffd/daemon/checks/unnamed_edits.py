@@ -16,7 +16,7 @@ from ffd.core.repeats.source_files import source_of
 from ffd.core.spec import Spec
 from ffd.daemon.checks.submitted_sources import MS_NS, SubmittedSources
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.store import SourceStore
+from ffd.host.submitted.store import Entry, SourceStore
 from ffd.host.submitted.texts import OLDER, TaskView, key_of
 
 FILES_COUNT = 10  # that are reported for one result
@@ -25,7 +25,10 @@ FILES_COUNT = 10  # that are reported for one result
 class UnnamedEdits:
     """One comparison for an ended run. `named` has the paths that commands lead to, and `specs` its definitions."""
 
-    def __init__(self, sources: SubmittedSources, row: Workflow, named: Iterable[str], specs: Iterable[Spec]) -> None:
+    def __init__(
+        self, sources: SubmittedSources, row: Workflow, entry: Entry | None, named: Iterable[str], specs: Iterable[Spec]
+    ) -> None:
+        self._entry = entry
         self._sources = sources
         self._row = row
         self._named = set(map(key_of, named))
@@ -35,7 +38,7 @@ class UnnamedEdits:
     def since(self, at_ms: int) -> list[str]:
         """Return the files that differ from those with which tasks started at `at_ms`. This blocks."""
         row = self._row
-        view = self._sources.for_result(row, at_ms)
+        view = self._sources.for_result(self._entry, at_ms)
         if view is None:
             return []
         if view.stored_at_ns not in self._found:

@@ -264,13 +264,15 @@ async def _remove_runtime_files(term: LoadedTerm, workflows: Sequence[int]) -> N
     """Delete the records of the workflows' files, and their work directories, even those of an earlier runtime."""
     await term.checks.records.delete(workflows)
     periods = await read_periods(term.records.get) if workflows else ()
+    changes: dict[str, bytes | None] = {}
     for runs_dir in {period_of(periods, workflow).runs_dir for workflow in workflows}:
-        await term.checks.sources.delete(
-            [each for each in workflows if period_of(periods, each).runs_dir == runs_dir], runs_dir
-        )
+        of_runtime = [each for each in workflows if period_of(periods, each).runs_dir == runs_dir]
+        changes |= await term.checks.sources.delete(of_runtime, runs_dir)
     for workflow in workflows:
         if runs_dir := period_of(periods, workflow).runs_dir:
             await anyio.to_thread.run_sync(workflow_directories.remove, runs_dir, workflow, abandon_on_cancel=True)
+    if changes:
+        await unless_full(term, partial(term.records.write, changes))
 
 
 def _drop_cached(term: LoadedTerm, workflows: Sequence[int]) -> None:

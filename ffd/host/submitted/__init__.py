@@ -2,7 +2,7 @@
 
 | Module                   | Job                                                                 | Runs in     |
 |--------------------------|---------------------------------------------------------------------|-------------|
-| `search`, `ignore_rules` | Find the source files of a directory                                | The daemon  |
+| `selection`              | Chooses the files of a project                                      | The daemon  |
 | `store`                  | Writes their text at submission, and deletes it with the last run   | The daemon  |
 | `languages`              | Says which files Python reads                                       | The daemon  |
 | `texts`                  | Reads the stored text, and decides whether a task gets it           | Both        |

@@ -1,10 +1,10 @@
-"""Store the text of a run's code and settings at submission, and delete it with the last run that has it.
+"""Store the text of a run's files at submission, and delete it with the last run that has it.
 
-The files of one submission are a *set*, which is stored as *packs* that runs can share. `SourceStore.add` writes the
-packs, `save` lists them in the run's entry, and `differing` finds the files that were edited since.
+`SourceStore.add` compares the files with the latest *set* of the same project, and writes one *pack* with the texts and
+the parts of the list that are new. `delete_unused` frees what no run needs. `texts.StoredSet` describes the format.
 
-    <runs>/submitted/packs, written           see `texts`
-    <state>/runs/submitted/runs/<workflow>    a run's `Entry`, which lists its sets
+    <runs>/submitted/packs/<project>-<number>-<random>   A pack refers only to packs with a lower number.
+    <state>/runs/submitted/runs/<workflow>               an `Entry` of 0.12.0, or one that has `copies`
 
 `<runs>` has the tasks' files, so containers and Slurm's nodes can read it. All methods block, but `load` and `save` use
 only the state directory, since Slurm's shared file system may hang.
@@ -13,25 +13,43 @@ only the state directory, since Slurm's shared file system may hang.
 import os
 import threading
 import time
-from collections.abc import Iterable
+import zlib
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
+from stat import S_ISREG
 from weakref import WeakSet
 
 import msgspec
 
-from ffd.host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file, replacing
 from ffd.host.file_changes.sources import COARSE_TICK_NS, TICK_NS
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.search import FILE_BYTES, Files, Signature, signature_of
-from ffd.host.submitted.texts import MARKS, PACKS, StoredSet, encode_pack, pack_number
+from ffd.host.submitted.selection import SOURCE_SUFFIXES
+from ffd.host.submitted.texts import (
+    INDEX_HEADER_BYTES,
+    MARKS,
+    PACKS,
+    DamagedError,
+    StoredSet,
+    fresh_status,
+    part_number,
+    signature_of,
+)
+from ffd.portable.credential_files import has_credentials
 
 DIRECTORY_NAME = "submitted"
 RUNS = "runs"
-PACK_BYTES = 1 << 20  # the average size above which a set is split into twice as many packs
-PACK_FILES_COUNT = 200  # the same for the number of files
-REMEMBERED_COUNT = 256  # packs
+FILE_BYTES = 1 << 20  # A larger file is listed without its text.
+TOTAL_BYTES = 64 << 20  # of a set's text
+PROBE_BYTES = 4096  # Most binary files have a NUL this early.
+PART_FILES_COUNT = 64  # the average above which a list is split into twice as many parts
+DIGEST_CHARS = 20
+BINARY = "binary"  # in a row, in place of the digest
+
+Files = dict[str, os.stat_result]  # by key (see `texts`)
 
 
 class Submission(msgspec.Struct, eq=False, weakref=True):
@@ -51,91 +69,137 @@ class Entry(msgspec.Struct):
         submissions: The oldest first.
         first_launch_at_ns: When the first task of the current round was launched, or 0. A lone task does not set it.
         copies: The hidden copies of scripts in the user's directory.
+        named_files: The run's encoded `submitted_files.Record`, if the file with that record is not enough.
     """
 
     accepted_at_ms: int
     submissions: list[Submission] = []
     first_launch_at_ns: int = 0
     copies: list[str] = []
+    named_files: bytes = b""
+
+
+def statuses_of(paths: Iterable[str]) -> Files:
+    """Return the status of those paths that are readable, regular files."""
+    files = {}
+    for path in paths:
+        with suppress(OSError):
+            if S_ISREG((status := fresh_status(visit(path))).st_mode):
+                files[path] = status
+    return files
+
+
+class _NewPack:
+    """The blobs that a set adds to the set `earlier`."""
+
+    def __init__(self, name: str, earlier: StoredSet) -> None:
+        self.name = name
+        self.content = bytearray(INDEX_HEADER_BYTES)
+        self._parts = {place: earlier.part(place) for place in earlier.part_places()}
+        self._rows = {key: row.split(",") for _, rows in self._parts.values() for key, row in rows.items()}
+        self._places = {digest: place for _, digest, place in self._rows.values() if place}
+        size_of = cache(lambda pack: os.path.getsize(f"{earlier.store}/{PACKS}/{pack}"))
+        for pack, offset, size in (place.split(":") for place in self._places.values()):
+            if size_of(pack) < int(offset) + int(size):
+                raise DamagedError(earlier.store)
+
+    def add_files(self, files: Files, read_at_ns: int) -> dict[str, str]:
+        """Return the row of each file. Code and settings get their text stored first, and then the smallest files."""
+        rows = {}
+        left_bytes = TOTAL_BYTES
+        for key in sorted(files, key=lambda key: (not key.endswith(SOURCE_SUFFIXES), files[key].st_size, key)):
+            status = files[key]
+            signature = signature_of(status)
+            earlier_signature, digest, place = self._rows.get(key, ("", "", ""))
+            if status.st_size > min(FILE_BYTES, left_bytes):
+                digest = place = ""
+            elif signature != earlier_signature or not digest:
+                try:
+                    text = _read_text(key)
+                    if text is not None and _has_key(key, text):
+                        continue
+                except OSError:
+                    continue
+                digest, place = (BINARY, "") if text is None else self._add_text(text)
+            if place:
+                left_bytes -= status.st_size
+            if not _is_settled(status, read_at_ns):
+                signature = f"{status.st_size} {status.st_mtime_ns}"  # This matches no file, so its text is compared.
+            rows[key] = f"{signature},{digest},{place}"
+        return rows
+
+    def _add_text(self, text: bytes) -> tuple[str, str]:
+        digest = sha256(text).hexdigest()[:DIGEST_CHARS]
+        if digest not in self._places:
+            self._places[digest] = self._append(text)
+        return digest, self._places[digest]
+
+    def add_list(self, rows: dict[str, str]) -> bool:
+        """Add the changed parts and the index. Return whether the set differs from the earlier one."""
+        count = 1 << (len(rows) // PART_FILES_COUNT).bit_length()
+        parts: list[tuple[set[str], dict[str, str]]] = [(set(), {}) for _ in range(count)]
+        for key, row in rows.items():
+            name = key.rpartition("/")[2]
+            parts[part_number(name, count)][0].add(name)
+            parts[part_number(key, count)][1][key] = row
+        earlier = list(self._parts)
+        places = []
+        for number, (names, part_rows) in enumerate(parts):
+            if len(earlier) == count and self._parts[earlier[number]] == (names or {""}, part_rows):
+                places.append(earlier[number])
+            else:
+                fields = ["/".join(sorted(names)), *(f"{key}\0{row}" for key, row in sorted(part_rows.items()))]
+                places.append(self._append(zlib.compress(os.fsencode("\0".join(fields)), level=1)))
+        index = self._append(zlib.compress(" ".join(places).encode()))
+        self.content[:INDEX_HEADER_BYTES] = index.partition(":")[2].ljust(INDEX_HEADER_BYTES).encode()
+        return places != earlier
+
+    def _append(self, blob: bytes) -> str:
+        place = f"{self.name}:{len(self.content)}:{len(blob)}"
+        self.content += blob
+        return place
 
 
 class SourceStore:
+    """The packs and the files of entries.
+
+    Attributes:
+        unaccepted: The submissions that no entry has yet. Their text is kept for as long as they are in memory.
+    """
+
     def __init__(self, runs_dir: str, local_runs_dir: str) -> None:
         self._entries_dir = f"{local_runs_dir}/{DIRECTORY_NAME}/{RUNS}"
         self.path = f"{runs_dir}/{DIRECTORY_NAME}"
-        self._lock = threading.Lock()  # keeps `delete` from removing a pack that is being reused
-        self._in_memory: WeakSet[Submission] = WeakSet()  # including those whose run does not exist yet
-        self._saved: WeakSet[Submission] = WeakSet()  # those of them that last only as long as their run's entry
-        self._entries: dict[int, Entry] | None = None  # of all runs, from the first deletion on
-        self._packs: dict[frozenset[tuple[str, Signature]], str] = {}  # pack names, by their files' signatures
-        self._same: dict[str, Files] = {}  # by pack, the signatures of files known to have the pack's text
+        self._packs_dir = f"{self.path}/{PACKS}"
+        self._lock = threading.Lock()  # keeps `delete_unused` from removing a set that `add` builds on
+        self.unaccepted: WeakSet[Submission] = WeakSet()
 
-    def add(self, files: Files, read_at_ns: int) -> Submission:
-        """Store the text of `files`. Read only the packs in which a file has changed since an earlier call."""
-        for directory in (f"{visit(self.path)}/{PACKS}", f"{self.path}/{MARKS}", self._entries_dir):
+    def add(self, root: str, files: Files, read_at_ns: int) -> Submission:
+        """Store the `files` of the project in `root`. Read only those that have changed since its latest set."""
+        for directory in (visit(self._packs_dir), f"{self.path}/{MARKS}", self._entries_dir):
             for each in reversed((Path(directory), *Path(directory).parents[:2])):
                 each.mkdir(mode=0o700, parents=True, exist_ok=True)
-        needed_count = max(sum([each[0] for each in files.values()]) // PACK_BYTES, len(files) // PACK_FILES_COUNT)
-        groups: list[Files] = [{} for _ in range(1 << needed_count.bit_length())]
-        for key, signature in files.items():
-            groups[pack_number(key.rpartition("/")[2], len(groups))][key] = signature
-        submission = Submission(read_at_ns)
+        project = f"{zlib.crc32(os.fsencode(root)):08x}-"
         with self._lock:
-            self._in_memory.add(submission)
-        for group in groups:
-            self._add_pack(submission, group)
+            latest = max([name for name in os.listdir(self._packs_dir) if name.startswith(project)], default="")
+            number = int(latest.split("-")[1]) + 1 if latest else 0
+            name = f"{project}{number:08d}-{os.urandom(4).hex()}"
+            submission = Submission(read_at_ns, [latest, name] if latest else [name])  # This protects both.
+            self.unaccepted.add(submission)
+        try:
+            pack = _NewPack(name, StoredSet(self.path, submission.packs[:-1]))
+        except OSError:  # The latest set is damaged.
+            pack = _NewPack(name, StoredSet(self.path, ()))
+        if pack.add_list(pack.add_files(files, read_at_ns)):
+            replace_file(f"{visit(self._packs_dir)}/{name}", bytes(pack.content), durable=True, mode=0o600)
+            latest = name
+        with self._lock:
+            submission.packs = [latest]
         return submission
-
-    def _add_pack(self, submission: Submission, files: Files) -> None:
-        status = frozenset(files.items())
-        if (name := self._packs.get(status)) and self._claim(submission, name):
-            return
-        texts = {}
-        for key in sorted(files):
-            with suppress(OSError):
-                texts[key] = _read_source(key)
-        content = encode_pack(texts)
-        name = sha256(content).hexdigest()[:32]
-        if not self._claim(submission, name, is_being_written=True):
-            replace_file(visit(f"{self.path}/{PACKS}/{name}"), content, durable=True, mode=0o600)
-        if len(self._packs) >= REMEMBERED_COUNT:
-            self._packs.clear()
-        settled = {key: each for key, each in files.items() if _is_settled(each, submission.read_at_ns)}
-        self._known_same(name).update(settled)
-        if len(settled) == len(texts) == len(files):
-            self._packs[status] = name
-
-    def _claim(self, submission: Submission, name: str, is_being_written: bool = False) -> bool:
-        """Return whether a pack exists, and add it to the submission if so, or if the caller will write it."""
-        visit(self.path)
-        with self._lock:
-            exists = os.path.exists(f"{self.path}/{PACKS}/{name}")
-            if exists or is_being_written:
-                submission.packs.append(name)
-        return exists
-
-    def _known_same(self, pack: str) -> Files:
-        if pack not in self._same and len(self._same) >= REMEMBERED_COUNT:
-            self._same.clear()
-        return self._same.setdefault(pack, {})
 
     def differing(self, stored: StoredSet) -> list[str]:
         """Return the files of a set that the disk has in another version, or lacks."""
-        now_ns = time.time_ns()
-        known = [self._known_same(pack) for pack in stored.packs]
-        found = []
-        for key in stored.paths():
-            same = known[pack_number(key.rpartition("/")[2], len(known))]
-            signature = signature_of(key)
-            if signature is None:
-                found.append(key)
-            elif signature != same.get(key):
-                with suppress(FileNotFoundError):
-                    if _read_source(key) != stored.text_of_key(key):
-                        found.append(key)
-                    elif _is_settled(signature, now_ns):
-                        same[key] = signature
-        return found
+        return [key for key in stored.paths() if not _is_unchanged(stored, key)]
 
     def load(self, workflow: int) -> Entry | None:
         try:
@@ -143,44 +207,66 @@ class SourceStore:
         except FileNotFoundError, msgspec.DecodeError:
             return None
 
+    def load_all(self) -> dict[int, Entry]:
+        workflows = [int(path.name) for path in Path(self._entries_dir).glob("[0-9]*")]
+        return {workflow: entry for workflow in workflows if (entry := self.load(workflow))}
+
     def save(self, workflow: int, entry: Entry) -> None:
         replace_file(f"{self._entries_dir}/{workflow}", msgspec.json.encode(entry), durable=True, mode=0o600)
-        if self._entries is not None:
-            self._entries[workflow] = entry
-        self._saved.update(entry.submissions)
 
-    def delete(self, workflows: Iterable[int]) -> None:
-        """Delete the entries of runs, and the packs and write marks (see `texts`) that no other run needs."""
-        if not os.path.isdir(self._entries_dir) or not os.path.isdir(f"{self.path}/{PACKS}"):
-            return
-        entries = self._all_entries()
-        for workflow in workflows:
-            if entry := entries.pop(workflow, None):
+    def delete_unused(self, deleted: Iterable[int], entries: Mapping[int, Entry]) -> None:
+        """Delete the files of the runs `deleted`, and the text and write marks that the other `entries` do not need."""
+        for workflow in deleted:
+            if entry := self.load(workflow):
                 delete_copies(entry)
             Path(self._entries_dir, str(workflow)).unlink(missing_ok=True)
+        if not os.path.isdir(self._packs_dir):
+            return
         with self._lock:
-            unsaved = [each for each in self._in_memory if each not in self._saved]
-            needed = [*unsaved, *(each for entry in list(entries.values()) for each in entry.submissions)]
-            packs = {name for each in needed for name in each.packs}
-            for name in set(os.listdir(f"{self.path}/{PACKS}")) - packs:
-                if not name.startswith(".") or not unsaved:  # A hidden file may be an unfinished pack.
-                    Path(self.path, PACKS, name).unlink(missing_ok=True)
+            unaccepted = list(self.unaccepted)  # first, because a submission may move to `entries` meanwhile
+            needed = [*unaccepted, *(each for entry in list(entries.values()) for each in entry.submissions)]
+            # A hidden file may be an unfinished pack.
+            names = {name for name in os.listdir(self._packs_dir) if not (unaccepted and name.startswith("."))}
+            self._free(names, {name for each in needed for name in each.packs})
             oldest_ns = min([each.read_at_ns - COARSE_TICK_NS for each in needed], default=time.time_ns())
         for mark in Path(self.path, MARKS).iterdir():
             if mark.stat().st_mtime_ns < oldest_ns:
                 mark.unlink()
 
-    def _all_entries(self) -> dict[int, Entry]:
-        if self._entries is None:
-            self._entries = {}  # From now on, `save` adds to it.
-            try:
-                for workflow in map(int, filter(str.isdecimal, os.listdir(self._entries_dir))):
-                    if entry := self.load(workflow):
-                        self._entries.setdefault(workflow, entry)
-            except OSError:
-                self._entries = None
-                raise
-        return self._entries
+    def _free(self, packs: set[str], needed_sets: set[str]) -> None:
+        """Delete the `packs` that no needed set uses. In the others, turn the unused blobs into holes."""
+        unused = self._places_of(packs - needed_sets)
+        used = self._places_of(packs & needed_sets) if packs - needed_sets else {}
+        for pack in sorted(packs, reverse=True):  # After a crash, no set may lack an earlier pack's blobs.
+            path = f"{self._packs_dir}/{pack}"
+            if pack not in used and pack not in needed_sets:
+                os.unlink(path)
+            elif pack in unused and unused[pack] - used.get(pack, unused[pack]):
+                _keep_only(path, used[pack])
+
+    def _places_of(self, sets: set[str]) -> dict[str, set[str]]:
+        """Return the places that these sets use, by pack. A set that was freed or is damaged uses none."""
+        places: set[str] = set()
+        for name in sets:
+            stored = StoredSet(self.path, [name])
+            with suppress(FileNotFoundError, DamagedError):
+                if stored.has_index:
+                    parts = set(stored.part_places()) - places
+                    places.update([row.rpartition(",")[2] for part in parts for row in stored.part(part)[1].values()])
+                    places.update(parts, (f"{name}:0:{INDEX_HEADER_BYTES}", stored.index_place()))
+        by_pack: dict[str, set[str]] = {}
+        for place in places - {""}:
+            by_pack.setdefault(place.partition(":")[0], set()).add(place)
+        return by_pack
+
+
+def _keep_only(path: str, places: Iterable[str]) -> None:
+    """Replace a pack with a sparse copy that has only these blobs, at their offsets."""
+    with open(path, "rb") as pack, replacing(path, durable=True, mode=0o600) as copy:
+        for offset, size in sorted(tuple(map(int, place.split(":")[1:])) for place in places):
+            pack.seek(offset)
+            copy.seek(offset)
+            copy.write(pack.read(size))
 
 
 def delete_copies(entry: Entry) -> None:
@@ -189,12 +275,34 @@ def delete_copies(entry: Entry) -> None:
             os.unlink(path)
 
 
-def _read_source(path: str) -> bytes:
+def _is_unchanged(stored: StoredSet, key: str) -> bool:
+    try:
+        return stored.is_unchanged(visit(key))
+    except OSError as error:
+        if error.filename not in (key, None):  # The store is unreadable.
+            raise
+        return False
+
+
+def _read_text(path: str) -> bytes | None:
+    """Return a file's content, or None if it is binary. Only code and settings may have another encoding than UTF-8."""
     with open(visit(path), "rb", buffering=0) as file:
-        return file.read(min(os.fstat(file.fileno()).st_size, FILE_BYTES))
+        text = file.read(PROBE_BYTES)
+        if len(text) == PROBE_BYTES and b"\0" not in text:
+            text += file.read(min(os.fstat(file.fileno()).st_size, FILE_BYTES))
+    try:
+        text.decode("latin-1" if path.endswith(SOURCE_SUFFIXES) else "utf-8")
+    except UnicodeDecodeError:
+        return None
+    return None if b"\0" in text else text
 
 
-def _is_settled(signature: Signature, now_ns: int) -> bool:
+def _has_key(path: str, text: bytes) -> bool:
+    """Return whether a file holds credentials. A private key of SSH can have any name."""
+    return (text.startswith(b"-----BEGIN") and b"PRIVATE KEY" in text) or has_credentials(path)
+
+
+def _is_settled(status: os.stat_result, now_ns: int) -> bool:
     """Return whether a file is old enough that another change would give it another status."""
-    changed_ns = signature[3]  # the change time
+    changed_ns = status.st_ctime_ns
     return changed_ns + (TICK_NS if changed_ns % 1_000_000_000 else COARSE_TICK_NS) < now_ns

@@ -1,9 +1,9 @@
 """Read the text that a run was submitted with, and decide which files a task gets from there instead of the disk.
 
-    <store>/packs/<digest>     the size of a header, a newline, the header `PATH\\0SIZE\\0...`, and the files' text
+    <store>/packs/<name>       what one submission has added (see `StoredSet`)
     <store>/written/<digest>   an empty *mark*, whose time says when a task last wrote the path with that digest
 
-A *set* is a list of packs, and a file's base name selects its pack. So an edit adds only one pack.
+A *set* is the files of one submission.
 A file's *key* is its real directory and its own name. A link is stored with its target's text.
 
 A copy of this file runs as each Python process starts, on Python 3.8 or newer. It must be quick to import, and not
@@ -15,14 +15,16 @@ import ffd.
 from __future__ import annotations
 
 import os
+from errno import EIO
 from os import close, fstat, lstat, pread, stat, utime  # A program's mocks must not see these calls.
 from os import open as open_fd
 from stat import S_ISREG
-from zlib import crc32
+from zlib import crc32, decompress
+from zlib import error as zlib_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     Period = tuple[int, int]  # its start and end, in nanoseconds since the epoch
 
@@ -64,14 +66,26 @@ def _changed_ns(path: str) -> int:
         return lstat(path).st_ctime_ns
 
 
-def pack_number(name: str, packs_count: int) -> int:
-    """Return the position in a set of the pack for the files with this base name."""
-    return crc32(os.fsencode(name)) % packs_count
+INDEX_HEADER_BYTES = 24
 
 
-def encode_pack(texts: Mapping[str, bytes]) -> bytes:
-    header = os.fsencode("".join([f"{key}\0{len(text)}\0" for key, text in texts.items()]))
-    return b"".join((b"%0*d\n" % (HEADER_SIZE_CHARS - 1, len(header)), header, *texts.values()))
+def part_number(text: str, parts_count: int) -> int:
+    """Return which part of a set's list has a base name or a key."""
+    return crc32(os.fsencode(text)) % parts_count
+
+
+def signature_of(status: os.stat_result) -> str:
+    """Return a text that changes with a file's content."""
+    return f"{status.st_size} {status.st_mtime_ns} {status.st_ino} {status.st_ctime_ns}"
+
+
+def fresh_status(path: str) -> os.stat_result:
+    """Return a file's status. NFS may report an old one until the file is opened."""
+    descriptor = open_fd(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        return fstat(descriptor)
+    finally:
+        close(descriptor)
 
 
 def _read(path: str, size: int, offset: int = 0) -> bytes:
@@ -82,53 +96,123 @@ def _read(path: str, size: int, offset: int = 0) -> bytes:
         close(descriptor)
 
 
-class _Pack:
-    def __init__(self, path: str) -> None:
-        self.path = path
-        header_size = int(_read(path, HEADER_SIZE_CHARS))
-        fields = os.fsdecode(_read(path, header_size, HEADER_SIZE_CHARS)).split("\0")
-        self.places: dict[str, tuple[int, int]] = {}  # by key, the size and offset
-        offset = HEADER_SIZE_CHARS + header_size
-        for index in range(0, len(fields) - 1, 2):
-            size = int(fields[index + 1])
-            self.places[fields[index]] = (size, offset)
-            offset += size
-        self.names = {key.rpartition("/")[2] for key in self.places}
+class DamagedError(OSError):
+    def __init__(self, store: str) -> None:
+        super().__init__(EIO, "the stored text is damaged", f"{store}/{PACKS}")
 
 
 class StoredSet:
-    """The files of one submission. Packs are read on demand, so the methods may raise OSError."""
+    """The files of one submission. They are read on demand, so the methods may raise OSError.
+
+    A pack has a header and then *blobs*. A *place*, `PACK:OFFSET:SIZE`, names a blob in this pack or an earlier one.
+
+        header   `OFFSET:SIZE` of the index, padded with spaces
+        index    the places of the parts of the list of files, separated by spaces and compressed
+        part     `NAME/NAME...\\0KEY\\0ROW\\0KEY\\0ROW...`, compressed; see `part_number`
+        row      `SIGNATURE,DIGEST,PLACE`; a file without text has no place
+
+    A set has one name in `packs`. A set of 0.12.0 has a pack for each part, and no "-" in their names. Each has the
+    size of its list as the header, the list `KEY\\0SIZE\\0...` of the files with that part's base names, and the text.
+    """
 
     def __init__(self, store: str, packs: Sequence[str]) -> None:
         self.store = store
         self.packs = packs
-        self._loaded: dict[int, _Pack] = {}
-
-    def _pack(self, number: int) -> _Pack:
-        if number not in self._loaded:
-            self._loaded[number] = _Pack(f"{self.store}/{PACKS}/{self.packs[number]}")
-        return self._loaded[number]
+        self.has_index = bool(packs) and "-" in packs[0]
+        self._part_places = [] if self.has_index else list(packs)
+        self._parts: dict[str, tuple[set[str], dict[str, str]]] = {}  # by place, the base names and the rows by key
 
     def find(self, path: str) -> str:
-        """Return the key of a stored file, or "". Most other names need no system call."""
+        """Return the key of a listed file, or "". Most other names need no system call."""
         name = path.rpartition("/")[2]
-        pack = self._pack(pack_number(name, len(self.packs)))
-        if name not in pack.names:
+        if name not in self._part_of(name)[0]:
             return ""
         key = key_of(path)
-        return key if key in pack.places else ""
+        return key if key in self._rows_beside(key) else ""
+
+    def paths(self) -> list[str]:
+        return [key for place in self.part_places() for key in self.part(place)[1]]
 
     def text(self, path: str) -> bytes | None:
         """Return a file's submitted text, or None if it is not stored."""
         key = self.find(path)
         return self.text_of_key(key) if key else None
 
-    def text_of_key(self, key: str) -> bytes:
-        pack = self._pack(pack_number(key.rpartition("/")[2], len(self.packs)))
-        return _read(pack.path, *pack.places[key])
+    def text_of_key(self, key: str) -> bytes | None:
+        """Return the text of a listed file, or None if it was binary or beyond the limits."""
+        place = self._row(key)[2]
+        return self._blob(place) if place else None
 
-    def paths(self) -> list[str]:
-        return [key for number in range(len(self.packs)) for key in self._pack(number).places]
+    def status(self, key: str) -> tuple[int, int] | None:
+        """Return a listed file's submitted size and modification time in nanoseconds. 0.12.0 stored neither."""
+        fields = self._row(key)[0].split()
+        return (int(fields[0]), int(fields[1])) if fields else None
+
+    def is_unchanged(self, key: str) -> bool:
+        """Return whether the disk has a listed file's text or, if none is stored, its size and modification time."""
+        signature, _, place = self._row(key)
+        try:
+            # Closing a file would release this process's locks on it, such as those on a SQLite database.
+            status = fresh_status(key) if place else stat(key)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        if not place:
+            return (status.st_size, status.st_mtime_ns) == self.status(key)
+        if signature == signature_of(status):
+            return True
+        text = self._blob(place)
+        return _read(key, len(text) + 1) == text
+
+    def index_place(self) -> str:
+        header = self._blob(f"{self.packs[0]}:0:{INDEX_HEADER_BYTES}")
+        return f"{self.packs[0]}:{os.fsdecode(header).strip()}"
+
+    def part_places(self) -> list[str]:
+        if self.has_index and not self._part_places:
+            self._part_places = self._unpacked(self.index_place()).split()
+        return self._part_places
+
+    def part(self, place: str) -> tuple[set[str], dict[str, str]]:
+        """Return the base names of a part, and its rows by key."""
+        if place not in self._parts and self.has_index:
+            names, *fields = self._unpacked(place).split("\0")
+            self._parts[place] = (set(names.split("/")), dict(zip(fields[::2], fields[1::2])))
+        elif place not in self._parts:
+            self._parts[place] = self._part_of_0_12(place)
+        return self._parts[place]
+
+    def _part_of_0_12(self, pack: str) -> tuple[set[str], dict[str, str]]:
+        list_size = int(self._blob(f"{pack}:0:{HEADER_SIZE_CHARS}"))
+        fields = os.fsdecode(self._blob(f"{pack}:{HEADER_SIZE_CHARS}:{list_size}")).split("\0")
+        rows = {}
+        offset = HEADER_SIZE_CHARS + list_size
+        for key, size in zip(fields[::2], fields[1::2]):
+            rows[key] = f",,{pack}:{offset}:{size}"
+            offset += int(size)
+        return {key.rpartition("/")[2] for key in rows}, rows
+
+    def _part_of(self, text: str) -> tuple[set[str], dict[str, str]]:
+        places = self.part_places()
+        return self.part(places[part_number(text, len(places))])
+
+    def _rows_beside(self, key: str) -> dict[str, str]:
+        return self._part_of(key if self.has_index else key.rpartition("/")[2])[1]
+
+    def _row(self, key: str) -> list[str]:
+        return self._rows_beside(key)[key].split(",")
+
+    def _blob(self, place: str) -> bytes:
+        pack, offset, size = place.split(":")
+        blob = _read(f"{self.store}/{PACKS}/{pack}", int(size), int(offset))
+        if len(blob) < int(size):
+            raise DamagedError(self.store)
+        return blob
+
+    def _unpacked(self, place: str) -> str:
+        try:
+            return os.fsdecode(decompress(self._blob(place)))
+        except (ValueError, zlib_error):
+            raise DamagedError(self.store) from None
 
 
 def _mark_of(store: str, key: str) -> str:
@@ -181,6 +265,8 @@ class TaskView:
         Deleted settings stay deleted, since most were old outputs, unless they were in a directory such as `conf`.
         """
         text = self.stored.text_of_key(key)
+        if text is None:
+            return SAME if self.stored.is_unchanged(key) else OUTPUT
         is_code = key.endswith(self.code_suffixes) or text.startswith(b"#!")
         is_deleted = False
         try:

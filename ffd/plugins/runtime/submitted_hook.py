@@ -28,10 +28,9 @@ from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 from ffd.host.file_changes.submitted import doubt_about_edits
 from ffd.host.submitted import hook, texts
 from ffd.host.submitted.languages import is_foreign_code
-from ffd.host.submitted.search import SOURCE_SUFFIXES
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.recorded_reads import encode_settings
-from ffd.portable.command_words import CODE_SUFFIXES
+from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
 
 SUFFIX = ".submitted"
 # The entries that the journal starts with, for the edits that the daemon found at the launch (see `Submitted`).
@@ -80,7 +79,7 @@ def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> 
         "stored_at_ns": [str(submitted.stored_at_ns)],
         "journal": [prefix + SUFFIX],
         "code": CODE_SUFFIXES,
-        "source": SOURCE_SUFFIXES,
+        "source": (*CODE_SUFFIXES, *SETTINGS_SUFFIXES, ".json", *MAKEFILES),
         "output": submitted.outputs,
         "deleted": submitted.deleted,
         "unobserved": [str(at_ns) for period in submitted.unobserved for at_ns in period],
@@ -119,7 +118,7 @@ def note_edits_in_queue(submitted: Submitted, prefix: str, edited: Sequence[Subm
         verdict = view.verdict(key) if key else texts.UNSETTLED
         if verdict == texts.UNSETTLED:
             others.append(file)
-        elif verdict == texts.OLDER and is_foreign_code(key, stored.text_of_key(key)):
+        elif verdict == texts.OLDER and is_foreign_code(key, stored.text_of_key(key) or b""):
             entries.append((hook.REFUSED, key))
         elif verdict == texts.OLDER:
             entries.append((IMPORTED if key.endswith(".py") else NAMED, key))
