@@ -59,16 +59,20 @@ async def measure(directory: Path, change: Callable[[Path, int], int], count: in
     try:
         await server.start()
         async with await Client.connect(server.address) as client:
-            gate = await client.submit(GATE)
+            runs = [await client.submit(GATE)]
             for number in range(count):
                 written_mb += change(project, number) / 1e6
                 (result,) = await client.submit_many([Submission(source=JOB, base_dir=str(project))])
                 if isinstance(result, FfdError):
                     raise result
+                runs.append(result)
                 if number + 1 == count // 2:
                     half_mb = used_mb(state)
             all_mb = used_mb(state)
-            await client.cancel(gate.handle)
+            for run in reversed(runs):  # No waiting job starts.
+                await client.cancel(run.handle)
+            while (await client.status()).workflow_count:
+                await anyio.sleep(0.1)
     finally:
         server.stop()
     return half_mb, all_mb, written_mb

@@ -67,7 +67,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "COMPRESSED_BYTES", 0)  # The tests look for texts on the disk.
     return Site(tmp_path)
 
 
@@ -201,7 +202,7 @@ def test_unchanged_text_is_neither_read_nor_stored_again_and_goes_with_its_last_
     Path(edited).write_text("edited")
     assert site.store().differing(first) == [edited]
     third = site.submit(3)
-    assert reads == [edited] and len(site.on_disk()) - first_bytes < 4096
+    assert reads == [edited] and len(site.on_disk()) - first_bytes < first_bytes / 10
     assert [each.text(edited) for each in (first, third)] == [b"text of m7.py", b"edited"]
     assert not any(path.stat().st_mode & 0o077 for path in site.runs.rglob("*"))
 

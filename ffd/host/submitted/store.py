@@ -46,6 +46,7 @@ FILE_BYTES = 1 << 20  # A larger file is listed without its text.
 TOTAL_BYTES = 64 << 20  # of a set's text
 PROBE_BYTES = 4096  # Most binary files have a NUL this early.
 PART_FILES_COUNT = 64  # the average above which a list is split into twice as many parts
+COMPRESSED_BYTES = 128 << 10  # The rest of a pack is only wrapped in zlib's format, to keep a first submission quick.
 DIGEST_CHARS = 20
 BINARY = "binary"  # in a row, in place of the digest
 
@@ -149,12 +150,13 @@ class _NewPack:
                 places.append(earlier[number])
             else:
                 fields = ["/".join(sorted(names)), *(f"{key}\0{row}" for key, row in sorted(part_rows.items()))]
-                places.append(self._append(zlib.compress(os.fsencode("\0".join(fields)), level=1)))
-        index = self._append(zlib.compress(" ".join(places).encode()))
+                places.append(self._append(os.fsencode("\0".join(fields))))
+        index = self._append(" ".join(places).encode())
         self.content[:INDEX_HEADER_BYTES] = index.partition(":")[2].ljust(INDEX_HEADER_BYTES).encode()
         return places != earlier
 
-    def _append(self, blob: bytes) -> str:
+    def _append(self, data: bytes) -> str:
+        blob = zlib.compress(data, level=1 if len(self.content) < COMPRESSED_BYTES else 0)
         place = f"{self.name}:{len(self.content)}:{len(blob)}"
         self.content += blob
         return place

@@ -104,11 +104,12 @@ class DamagedError(OSError):
 class StoredSet:
     """The files of one submission. They are read on demand, so the methods may raise OSError.
 
-    A pack has a header and then *blobs*. A *place*, `PACK:OFFSET:SIZE`, names a blob in this pack or an earlier one.
+    A pack has a header and then *blobs* in zlib's format: texts, the parts of a list of files, and an index. A *place*,
+    `PACK:OFFSET:SIZE`, names a blob in this pack or an earlier one.
 
         header   `OFFSET:SIZE` of the index, padded with spaces
-        index    the places of the parts of the list of files, separated by spaces and compressed
-        part     `NAME/NAME...\\0KEY\\0ROW\\0KEY\\0ROW...`, compressed; see `part_number`
+        index    the places of the parts, separated by spaces
+        part     `NAME/NAME...\\0KEY\\0ROW\\0KEY\\0ROW...`; see `part_number`
         row      `SIGNATURE,DIGEST,PLACE`; a file without text has no place
 
     A set has one name in `packs`. A set of 0.12.0 has a pack for each part, and no "-" in their names. Each has the
@@ -164,26 +165,26 @@ class StoredSet:
         return _read(key, len(text) + 1) == text
 
     def index_place(self) -> str:
-        header = self._blob(f"{self.packs[0]}:0:{INDEX_HEADER_BYTES}")
+        header = self._bytes_at(f"{self.packs[0]}:0:{INDEX_HEADER_BYTES}")
         return f"{self.packs[0]}:{os.fsdecode(header).strip()}"
 
     def part_places(self) -> list[str]:
         if self.has_index and not self._part_places:
-            self._part_places = self._unpacked(self.index_place()).split()
+            self._part_places = self._blob(self.index_place()).decode().split()
         return self._part_places
 
     def part(self, place: str) -> tuple[set[str], dict[str, str]]:
         """Return the base names of a part, and its rows by key."""
         if place not in self._parts and self.has_index:
-            names, *fields = self._unpacked(place).split("\0")
+            names, *fields = os.fsdecode(self._blob(place)).split("\0")
             self._parts[place] = (set(names.split("/")), dict(zip(fields[::2], fields[1::2])))
         elif place not in self._parts:
             self._parts[place] = self._part_of_0_12(place)
         return self._parts[place]
 
     def _part_of_0_12(self, pack: str) -> tuple[set[str], dict[str, str]]:
-        list_size = int(self._blob(f"{pack}:0:{HEADER_SIZE_CHARS}"))
-        fields = os.fsdecode(self._blob(f"{pack}:{HEADER_SIZE_CHARS}:{list_size}")).split("\0")
+        list_size = int(self._bytes_at(f"{pack}:0:{HEADER_SIZE_CHARS}"))
+        fields = os.fsdecode(self._bytes_at(f"{pack}:{HEADER_SIZE_CHARS}:{list_size}")).split("\0")
         rows = {}
         offset = HEADER_SIZE_CHARS + list_size
         for key, size in zip(fields[::2], fields[1::2]):
@@ -201,16 +202,16 @@ class StoredSet:
     def _row(self, key: str) -> list[str]:
         return self._rows_beside(key)[key].split(",")
 
-    def _blob(self, place: str) -> bytes:
+    def _bytes_at(self, place: str) -> bytes:
         pack, offset, size = place.split(":")
         blob = _read(f"{self.store}/{PACKS}/{pack}", int(size), int(offset))
         if len(blob) < int(size):
             raise DamagedError(self.store)
         return blob
 
-    def _unpacked(self, place: str) -> str:
+    def _blob(self, place: str) -> bytes:
         try:
-            return os.fsdecode(decompress(self._blob(place)))
+            return decompress(self._bytes_at(place)) if self.has_index else self._bytes_at(place)
         except (ValueError, zlib_error):
             raise DamagedError(self.store) from None
 
