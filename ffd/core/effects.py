@@ -112,16 +112,16 @@ class Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     Such a task runs in the user's directory, where files may be edited while it waits. ffd stores their text at
     submission, and gives the task that version. The first fields say where the text is (see
-    `ffd.host.submitted.texts.TaskView`). The others list the edits found at the launch.
+    `ffd.host.submitted.changes.TaskView`). The others list the edits found at the launch.
     """
 
     store: str
     packs: tuple[str, ...]
     stored_at_ns: int
+    activity: str = ""
+    runs: tuple[str, ...] = ()
     outputs: tuple[str, ...] = ()
-    unobserved: tuple[tuple[int, int], ...] = ()
-    runs_only_python: bool = False  # the task's command starts no other program that may write settings
-    earlier_attempt_at_ns: int = 0  # when the item's earlier attempts may have begun, or 0 if it had none
+    runs_only_python: bool = False  # the task's command starts no other program that may write files
     needs_hook: bool = False  # Python code or settings were edited
     has_branches: bool = False  # its shell code may skip a command, so a named file may stay unused
     unsupplied: tuple[str, ...] = ()  # scripts that the task would run in their new version, so it must fail

@@ -120,9 +120,7 @@ class CachedResults:
         writes = {item: texts.pop(WRITES_NOTE) for item, texts in items.items() if WRITES_NOTE in texts}
         packages = {item: texts.pop(PACKAGES_NOTE) for item, texts in items.items() if PACKAGES_NOTE in texts}
         later_outputs = self._later_outputs.of_task(live.row.id, task)
-        of_reads = await self._reads.changes(
-            replace(check, items=items), later_outputs, self._sources.for_task(live, task)
-        )
+        of_reads = await self._reads.changes(replace(check, items=items), later_outputs, self._sources.for_task(live))
         of_writes, used_up = await self._writes.changes(live, task, writes)
         by_note = {}
         for note in set(packages.values()):

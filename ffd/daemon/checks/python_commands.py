@@ -1,9 +1,9 @@
-"""Tell whether a task runs only Python, so that ffd's hook (`host.submitted`) sees every source file that it writes.
+"""Tell whether a task runs only Python, so that ffd's hook (`host.submitted`) sees the files that it writes.
 
-If any other program runs, a changed settings file may be its output rather than the user's edit.
+Such a task has no gap before or after its Python processes, so it needs no scans there, and no edit can fall into one.
 
 cd src; mkdir -p out; python prep.py && bash train.sh      yes, if train.sh also runs only Python
-./tune; python train.py                                    no
+./tune; python train.py > out.txt                          no
 """
 
 import os
@@ -16,14 +16,18 @@ from ffd.portable.shell_commands import SCRIPT_CHARS, ShellScript, is_shell
 
 _PYTHON = re.compile(r"python[\d.]*|torchrun|accelerate|deepspeed|.*\.py")
 _INTERPRETER = re.compile(r"python[\d.]*")
-_BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|srun|uv|run", re.DOTALL)
+_BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|srun", re.DOTALL)
 _ISOLATING_OPTION = re.compile(r"-[bBdOqsuv]*[IES]\w*")
 _WRITE_NO_FILE = frozenset({"", "cd", "echo", "export", "mkdir", "set", "sleep", "for", "do", "done"})
 
 
 def runs_only_python(launch: Launch, scripts: Mapping[str, str]) -> bool:
     """Return whether no other program of a task can write files. `scripts` has its shell scripts by base name."""
+    if launch.is_sbatch or drops_hook(launch, scripts):
+        return False
     for program in launch.roles or (launch,):
+        if program.files or any("PYTHONPATH" in text for text in (program.script, *program.argv, *scripts.values())):
+            return False  # ffd writes the inline files, and the variable may displace the hook.
         if program.function or program.launcher == "torchrun":
             continue
         if not (_is_plain_script(program.script, scripts) and _is_plain_command(program.argv, scripts)):
@@ -57,8 +61,7 @@ def _is_plain_script(text: str, scripts: Mapping[str, str]) -> bool:
     if "$(" in text or "`" in text or len(text) > SCRIPT_CHARS:
         return False
     return all(
-        all(target.is_literal for target in command.redirected)
-        and _is_plain_command([word.text for word in command.words], scripts)
+        not command.redirected and _is_plain_command([word.text for word in command.words], scripts)
         for command in ShellScript(text).commands
     )
 

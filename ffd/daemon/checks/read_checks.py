@@ -23,7 +23,7 @@ from ffd.errors import FfdError
 from ffd.host.file_changes.sources import Disk, Snapshot, SubmittedDisk, Verdict, compare
 from ffd.host.file_changes.versions import FileVersion, ListingVersion, Version, decode_version
 from ffd.host.read_recorder import NAMES_COUNT
-from ffd.host.submitted.texts import TaskView
+from ffd.host.submitted.changes import TaskView
 from ffd.portable.command_words import is_source
 
 PARENTS_COUNT = 6  # how many levels of a submit directory may be the root of its checkout

@@ -114,12 +114,12 @@ class RunChecks:
         """Return whether a report must wait for `after_exit`."""
         if type(report) is not ReplicaExited or not self.records.is_enabled:
             return False
-        self.sources.note_exit(report.attempt)
-        return self._models.note_exit(report) or self._links.concerns(report) or self.named_data.concerns(report)
+        is_due = self._models.note_exit(report) | self.sources.is_launched(report.attempt)
+        return is_due or self._links.concerns(report) or self.named_data.concerns(report)
 
     async def after_exit(self, reports: list[AnyReport]) -> list[AnyReport]:
         """Complete the reports. The doubts about them come first, because an exit may end its run."""
-        found: list[AnyReport] = []
+        found = await self.sources.after_exits([report for report in reports if type(report) is ReplicaExited])
         for report in reports:
             if type(report) is ReplicaExited:
                 found += await self._links.link(report)

@@ -6,14 +6,14 @@ sets PYTHONPATH would lose Python's hook, so each such assignment gets the hook'
 no edit keeps its command.
 
 `submitted_sources` creates an `EditedLaunch` for this. A *key* is a file's path in the store of submitted files. The
-verdict `OLDER` means that the task must get the stored text, `SAME` that the disk has it, and `UNSETTLED` that ffd
-cannot tell who changed the file. *Foreign* code is code that Python does not run. To *supply* a script is to make the
+verdict `OLDER` means that the task must get the stored text, and `SAME` that the disk has it (see `changes`).
+*Foreign* code is code that Python does not run. To *supply* a script is to make the
 task run its stored text. The findings go to `launch.submitted`, whose class describes them. Everything here blocks.
 """
 
 import os
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 from zlib import crc32
@@ -26,18 +26,10 @@ from ffd.daemon.checks.named_files import is_data, launch_words
 from ffd.daemon.checks.python_commands import drops_hook, runs_only_python
 from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.changes import MIXED, OLDER, SAME, UNSETTLED, UNSTORED, TaskView
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.host.submitted.languages import is_foreign_code, is_python
-from ffd.host.submitted.texts import OLDER, SAME, UNSETTLED, TaskView
-from ffd.portable.command_words import (
-    COMMENT,
-    MAKEFILES,
-    SHELL_SUFFIXES,
-    WRITTEN,
-    is_source,
-    join_path,
-    parse_command,
-)
+from ffd.portable.command_words import COMMENT, MAKEFILES, SHELL_SUFFIXES, join_path
 from ffd.portable.program_files import has_name
 from ffd.portable.shell_commands import is_script_option, is_shell
 
@@ -49,21 +41,6 @@ OWN_PATH_LOOKUP = b"Command="
 
 _BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
 _ASSIGNMENT = re.compile(r"(?<![^\s;&(])PYTHONPATH=(?=[^\s;])")
-
-
-def written_sources(launch: Launch, named: Iterable[SubmittedFile], read: Callable[[str], bytes | None]) -> list[str]:
-    """Return the source files that a launch's command, its shell scripts or its inline `files` write."""
-    words = list(launch_words(launch))
-    for file in named:
-        if is_shell_script(file) and (text := read(file.path)) and not is_python(file.path, text):
-            words += parse_command(os.fsdecode(text))
-    names = [word.path for word in words if word.role in WRITTEN]
-    names += [name for program in launch.roles or (launch,) for name in program.files]
-    return [join_path(launch.base_dir, launch.workdir, name) for name in names if _is_source_name(name)]
-
-
-def _is_source_name(name: str) -> bool:
-    return is_source(name) or name.endswith(".json")
 
 
 def is_shell_script(file: SubmittedFile) -> bool:
@@ -87,14 +64,15 @@ class EditedLaunch:
         self._copies = copies
         listed = {key: file for file in named if not is_data(file) and (key := view.stored.find(visit(file.path)))}
         self._named = {key: file for key, file in listed.items() if view.stored.text_of_key(key) is not None}
-        keys = dict.fromkeys((*self._named, *differing[:COMPARED_COUNT]))
+        keys = dict.fromkeys((*listed, *differing[:COMPARED_COUNT]))
         self._verdicts = {key: _verdict(view, key) for key in keys}
+        lost = [key for key in listed if self._verdicts[key] in (MIXED, UNSTORED) and view.is_source(key)]
         older = [key for key in keys if self._verdicts[key] == OLDER]
         self._texts = {key: self._stored.text_of_key(key) or b"" for key in (*self._named, *older)}
         self._scripts = [key for key in self._named if self._is_foreign_code(key)]
         hooked = [key for key in older if not self._is_foreign_code(key)]
 
-        self._supply_scripts([key for key in older if self._is_foreign_code(key)], needs_hook=bool(hooked))
+        self._supply_scripts([key for key in older if self._is_foreign_code(key)], lost, needs_hook=bool(hooked))
         if hooked:
             self._rewrite(_with_hook)
         direct = {join_path(launch.base_dir, launch.workdir, word.path) for word in launch_words(launch)}
@@ -122,9 +100,9 @@ class EditedLaunch:
         assert self.launch.submitted is not None
         self.launch = replace(self.launch, submitted=replace(self.launch.submitted, **fields))
 
-    def _supply_scripts(self, edited: list[str], needs_hook: bool) -> None:
-        """Give the task the submitted text of the `edited` scripts where possible, and note the others."""
-        unsupplied = [key for key in edited if self._is_nested(key)]
+    def _supply_scripts(self, edited: list[str], lost: list[str], needs_hook: bool) -> None:
+        """Give the task the submitted text of the `edited` scripts where possible. Note the others, and the `lost`."""
+        unsupplied = lost + [key for key in edited if self._is_nested(key)]
         copied: list[str] = []
         for key in self._scripts:
             text = self._texts[key]

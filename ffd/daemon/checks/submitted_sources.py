@@ -2,13 +2,13 @@
 
 At submission, `read` stores the files, and `accept` adds them to the run's *entry*, which lists each set of files that
 the run has had. The entry is a record in the command's commit. Before a launch, `prepare` finds the edits.
-`submitted_files` makes all three calls.
+`submitted_files` makes all three calls. `after_exits` finds what an attempt has written.
 
 `ffd.host.submitted` has the mechanism. A retry and a restart store the files again.
 
 | An edited file                                     | The task                                      |
 |----------------------------------------------------|-----------------------------------------------|
-| Python code or settings                            | Gets the submitted text from the hook         |
+| Text that Python reads                             | Gets the submitted text from the hook         |
 | Another script that the command names              | Runs a hidden copy (`script_copies`)          |
 | A script that such a script names, or a Makefile   | Fails with the cause `input`                  |
 
@@ -20,7 +20,7 @@ import asyncio
 import os
 import threading
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -34,23 +34,28 @@ from msgspec.structs import replace
 from ffd.core.effects import Launch, Submitted, SubmittedFile
 from ffd.core.model import AttemptId, Doubt, Workflow
 from ffd.core.packed_env import artifact_locations
+from ffd.core.reports import AnyReport, DoubtFound, ReplicaExited
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.daemon.checks import attempt_scans
 from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT, is_data
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.daemon.checks.reader import FileReader
-from ffd.daemon.checks.script_copies import EditedLaunch, is_shell_script, written_sources
+from ffd.daemon.checks.script_copies import EditedLaunch, is_shell_script
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable
 from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.activity import Activity
+from ffd.host.submitted.changes import TaskView
 from ffd.host.submitted.selection import SOURCE_SUFFIXES, Selection, is_storable
 from ffd.host.submitted.store import Entry, Files, SourceStore, Submission, delete_copies, statuses_of
-from ffd.host.submitted.texts import FOREVER_NS, StoredSet, TaskView, key_of, mark_written
+from ffd.host.submitted.texts import StoredSet, key_of
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.records import Changes, Records
+from ffd.plugins.runtime.submitted_hook import WATCHED_SUFFIXES, attempt_name
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, join_path
 
@@ -83,7 +88,8 @@ class _Run:
         self.stored = StoredSet(store.path, entry.submissions[-1].packs)
         self.differing: list[str] = []
         self.compared_until_ms = 0.0  # by the monotonic clock
-        self.written: dict[AttemptId, list[str]] = {}  # the source files that each attempt's command writes
+        self.reported: set[str] = set()  # the edits that its tasks are known to have replaced
+        self.earlier: StoredSet | None = None  # the files of the project's oldest run that was running at submission
         self.declared: tuple[Spec, tuple[str, ...]] | None = None  # a definition, and its output paths
 
 
@@ -96,6 +102,9 @@ class SubmittedSources:
         self._state = state
         self._reader = reader
         self._runs: dict[int, _Run] = {}
+        self._launched: dict[
+            int, dict[AttemptId, set[int]]
+        ] = {}  # by run, the attempts to scan after, with ended ranks
         self._found: dict[str, _Found] = {}  # by directory, its last search
         self._searching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._other_stores: dict[str, SourceStore] = {}  # of earlier runtimes
@@ -125,8 +134,18 @@ class SubmittedSources:
         recorded = {workflow: entry async for workflow, entry in self._scan(min(rows))} if rows else {}
         for workflow, row in rows.items():
             if entry := self._completed(row, recorded.get(workflow)):
-                self._runs[workflow] = _Run(entry, self._store)
+                self._add_run(row, entry)
+                if started := _started_attempts(self._state.workflows[workflow]):
+                    self._launched[workflow] = {attempt: set() for attempt in started}
         return {workflow: run.entry for workflow, run in self._runs.items()}
+
+    def _add_run(self, row: Workflow, entry: Entry) -> None:
+        run = _Run(entry, self._store)
+        running = [self._state.workflows[each].row for each in self._launched if each in self._state.workflows]
+        if beside := [each.id for each in running if each.base_dir == row.base_dir and each.id != row.id]:
+            run.earlier = self._runs[min(beside)].stored
+        self._runs.pop(row.id, None)  # The last one has the newest files.
+        self._runs[row.id] = run
 
     async def _scan(self, first: int) -> AsyncIterator[tuple[int, Entry]]:
         after = _record_key(first - 1)
@@ -217,10 +236,8 @@ class SubmittedSources:
         submission.since_ms = self._deps.clock.wall_ms()
         entry.submissions.append(submission)
         submission.is_midway = is_midway
-        if not is_midway:
-            entry.first_launch_at_ns = 0
         entry.named_files = named_files or entry.named_files
-        self._runs[row.id] = _Run(entry, self._store)
+        self._add_run(row, entry)
         if self._entries is not None:
             self._entries[row.id] = entry
         self._store.unaccepted.discard(submission)
@@ -235,26 +252,36 @@ class SubmittedSources:
 
     # --------------------------------------------------------------------------------------------------------- queries
 
-    def for_task(self, live: LiveWorkflow, task: str) -> TaskView | None:
-        """Return the source files as a task would get them now, or None if the run has none stored."""
+    def for_task(self, live: LiveWorkflow, launching: AttemptId | None = None) -> TaskView | None:
+        """Return the stored files as a run's next task would get them now, or None if the run has none."""
         run = self._runs.get(live.row.id)
         if run is None or not run.stored.packs:
             return None
-        stored_at_ns = run.entry.submissions[-1].read_at_ns
-        return TaskView(
-            run.stored, stored_at_ns, CODE_SUFFIXES, _outputs(run, live), _upstream_periods(run, live, task)
-        )
+        view = self._view(live.row, run.stored, run.entry.submissions[-1])
+        view.outputs = _outputs(run, live)
+        if not run.stored.has_index and (live.row.first_attempt_at_ms or live.row.after_runs):
+            view.source_suffixes = CODE_SUFFIXES  # Tasks of 0.12.0 have made no scans, and may have written settings.
+        elif all(attempt == launching for attempt in self._launched.get(live.row.id, ())):
+            view.may_be_written = partial(_is_new, run.earlier)
+        return view
+
+    def _view(self, row: Workflow, stored: StoredSet, submission: Submission) -> TaskView:
+        activity = Activity(attempt_scans.activity_directory(stored.store, row.base_dir))
+        runs = [str(row.id), *(str(each.workflow) for each in row.after_runs)]
+        return TaskView(stored, submission.read_at_ns, activity, runs, CODE_SUFFIXES, WATCHED_SUFFIXES)
 
     def is_unreadable(self, unread: Sequence[str]) -> bool:
         """Return whether the stored text itself is among the paths that `prepare` could not read."""
         return bool(unread) and self._store.path in unread
 
-    def for_result(self, entry: Entry | None, at_ms: int) -> TaskView | None:
+    def for_result(self, row: Workflow, entry: Entry | None, at_ms: int) -> TaskView | None:
         """Return the files with which a run's tasks started at a time, or None if they are unknown."""
         earlier = [each for each in entry.submissions if each.since_ms <= at_ms] if entry else []
         if not earlier or not earlier[-1].packs:
             return None
-        return TaskView(StoredSet(self._store.path, earlier[-1].packs), earlier[-1].read_at_ns, CODE_SUFFIXES)
+        view = self._view(row, StoredSet(self._store.path, earlier[-1].packs), earlier[-1])
+        view.may_be_written = lambda key: False
+        return view
 
     # ---------------------------------------------------------------------------------------------------------- launch
 
@@ -267,30 +294,37 @@ class SubmittedSources:
         """
         attempt = launch.attempt
         live = self._state.workflows.get(attempt.workflow)
-        view = self.for_task(live, attempt.task) if live and attempt.task in live.tasks else None
+        is_started = (current := self._state.current(attempt)) is not None and current[3].running_at_ms
+        view = self.for_task(live, None if is_started else attempt) if live and attempt.task in live.tasks else None
         if live is None or view is None or (launch.staging and launch.staging.shell):  # A shell is for editing.
             return launch, []
         run = self._runs[attempt.workflow]
-        if not run.entry.first_launch_at_ns and len(live.tasks) > 1:
-            run.entry.first_launch_at_ns = self._now_ns()
-            self._save(attempt.workflow, run.entry)
         submitted = Submitted(
             store=self._store.path,
             packs=tuple(run.stored.packs),
             stored_at_ns=view.stored_at_ns,
+            activity=view.activity.directory,
+            runs=tuple(view.runs),
             outputs=view.outputs,
-            unobserved=view.unobserved,
             runs_only_python=runs_only_python(launch, {}),
-            earlier_attempt_at_ns=_earlier_attempt_at_ns(live, attempt),
         )
         launch = replace(launch, submitted=submitted)
-        # Skip the comparison if a recent one found no edit, and the command has no shell script and writes no source.
-        is_quiet = are_named_unchanged and not run.differing and self._deps.clock.monotonic_ms() < run.compared_until_ms
-        if is_quiet and not written_sources(launch, named, lambda path: None) and not any(map(is_shell_script, named)):
+        if live.row.code_commit and len(run.entry.submissions) == 1 and not live.row.scheduled_at:
+            launch = replace(launch, env={**launch.env, "FFD_CODE_COMMIT": live.row.code_commit})
+        if launch.report_only:
             return launch, []
+        launched = self._launched.setdefault(attempt.workflow, {})
+        launched.setdefault(attempt, set())
+        # Skip the comparison if a recent one found no edit, and the command has neither a gap nor a shell script.
+        is_recent = self._deps.clock.monotonic_ms() < run.compared_until_ms
+        is_quiet = is_recent and are_named_unchanged and not run.differing
+        if is_quiet and submitted.runs_only_python and not any(map(is_shell_script, named)):
+            return launch, []
+        lost = [] if is_recent else [each for each in launched if not self._state.is_live(each)]
+        ended = self._end(attempt.workflow, dict.fromkeys(lost, False))
         copies_count = len(run.entry.copies)
         try:
-            prepared, unread = await read(partial(self._compare, run, view, launch, named))
+            prepared, unread = await read(partial(self._compare, run, view, launch, named, ended))
         except OSError as error:
             self._deps.log.error("cannot read a run's submitted files", run=launch.handle, reason=str(error))
             return launch, [self._store.path]
@@ -298,18 +332,26 @@ class SubmittedSources:
             self._save(attempt.workflow, run.entry)
         return prepared or launch, unread
 
-    def _compare(self, run: _Run, view: TaskView, launch: Launch, named: Sequence[SubmittedFile]) -> Launch:
-        written = [key_of(visit(path)) for path in written_sources(launch, named, run.stored.text)]
-        run.written[launch.attempt] = written
-        if launch.report_only:
-            return launch
-        _mark_all(visit(self._store.path), written)
+    def _compare(
+        self, run: _Run, view: TaskView, launch: Launch, named: Sequence[SubmittedFile], ended: Mapping[str, bool]
+    ) -> Launch:
+        if ended or self._deps.clock.monotonic_ms() >= run.compared_until_ms:
+            self._scan_files(run, view, ended)
+        launch = EditedLaunch(launch, view, named, run.differing, run.entry.copies).launch
+        if launch.submitted and not launch.submitted.runs_only_python:
+            with suppress(OSError):  # If the disk is full, the hook still knows of the gap.
+                attempt_scans.begin_gap(view, attempt_name(launch.attempt), launch.is_sbatch)
+        return launch
+
+    def _scan_files(self, run: _Run, view: TaskView, ended: Mapping[str, bool]) -> list[str]:
+        """Compare a run's files with the disk, and return the edits that its tasks have replaced."""
         started_ms = self._deps.clock.monotonic_ms()
-        if started_ms >= run.compared_until_ms:
-            run.differing = self._store.differing(run.stored)
-            ended_ms = self._deps.clock.monotonic_ms()
-            run.compared_until_ms = ended_ms + max(SHARED_FACTOR * (ended_ms - started_ms), MIN_SHARED_MS)
-        return EditedLaunch(launch, view, named, run.differing, run.entry.copies).launch
+        run.differing = self._store.differing(run.stored)
+        latest = [run, *self._runs.values()][-1].stored
+        attempt_scans.scan(view, run.differing, ended, latest if latest.packs else run.stored, self._state.workflows)
+        ended_ms = self._deps.clock.monotonic_ms()
+        run.compared_until_ms = ended_ms + max(SHARED_FACTOR * (ended_ms - started_ms), MIN_SHARED_MS)
+        return view.replaced_edits() if ended else []
 
     async def mixed_versions_doubt(self, attempt: AttemptId, named: Sequence[SubmittedFile]) -> Doubt | None:
         """Return a doubt if a restart or a retry gave a running fan-out other code than its other items got."""
@@ -335,17 +377,49 @@ class SubmittedSources:
         text = f"some of its items ran an earlier version of {some(names or ())}; to run them again, retry the task"
         return new_doubt("kept_result", text) if names else None
 
-    def note_exit(self, attempt: AttemptId) -> None:
-        """Mark the attempt's written source files as outputs once more, for the runs submitted while it ran."""
-        run = self._runs.get(attempt.workflow)
-        if run and (written := run.written.pop(attempt, None)):
-            threading.Thread(target=_mark_all, args=(self._store.path, written), daemon=True).start()
+    # ------------------------------------------------------------------------------------------------------------ exit
+
+    def is_launched(self, attempt: AttemptId) -> bool:
+        return attempt in self._launched.get(attempt.workflow, ())
+
+    async def after_exits(self, reports: Sequence[ReplicaExited]) -> list[AnyReport]:
+        """Scan after those attempts of one run whose last replica has exited. Return a doubt if they replaced edits."""
+        outcomes = {}
+        for report in reports:
+            if self.is_launched(report.attempt) and (current := self._state.current(report.attempt)):
+                ranks = self._launched[report.attempt.workflow][report.attempt]
+                ranks |= {report.rank, *current[3].exited}
+                if len(ranks) >= len(current[3].places):
+                    outcomes[report.attempt] = report.exit_code == 0 and not report.signal
+        attempt = next(iter(outcomes), None)
+        view = self.for_task(self._state.workflows[attempt.workflow]) if attempt else None
+        if attempt is None or view is None:
+            return []
+        run = self._runs[attempt.workflow]
+        replaced: list[str] | None = None
+        with suppress(OSError):  # The next launch reports that the store is unreadable.
+            scan = partial(self._scan_files, run, view, {attempt_name(each): outcomes[each] for each in outcomes})
+            replaced, _ = await self._reader.read(scan)
+        self._end(attempt.workflow, outcomes)
+        new = [key for key in replaced or () if key not in run.reported]
+        run.reported.update(new)
+        text = f"the task changed {some(new)}, which had been edited after submission; check that your edit is there"
+        return [DoubtFound(attempt, new_doubt("edited_file", text))] if new else []
+
+    def _end(self, workflow: int, outcomes: Mapping[AttemptId, bool]) -> dict[str, bool]:
+        """Forget attempts that have ended, and return their `outcomes` by the names in their markers."""
+        for attempt in outcomes:
+            self._launched.get(workflow, {}).pop(attempt, None)
+        return {attempt_name(attempt): has_succeeded for attempt, has_succeeded in outcomes.items()}
 
     # -------------------------------------------------------------------------------------------------------- deletion
 
     def forget(self, workflow: int) -> None:
         """Unload a run that has ended, unless a retry has already reopened it, and delete its copies of scripts."""
-        if workflow not in self._state.workflows and (run := self._runs.pop(workflow, None)) and run.entry.copies:
+        if workflow in self._state.workflows:
+            return
+        self._launched.pop(workflow, None)
+        if (run := self._runs.pop(workflow, None)) and run.entry.copies:
             threading.Thread(target=delete_copies, args=(replace(run.entry),), daemon=True).start()
             run.entry.copies = []
 
@@ -365,6 +439,10 @@ class SubmittedSources:
             for workflow in workflows:
                 entries.pop(workflow, None)
             await anyio.to_thread.run_sync(store.delete_unused, workflows, entries, abandon_on_cancel=True)
+            rows = [live.row for live in self._state.workflows.values()]
+            kept = {*entries, *(each.workflow for row in rows for each in row.after_runs)}
+            delete = partial(attempt_scans.delete_unused, store.path, kept, {row.base_dir for row in rows})
+            await anyio.to_thread.run_sync(delete, abandon_on_cancel=True)
         except OSError as error:
             self._deps.log.error("cannot delete submitted files", path=store.path, reason=str(error))
         return dict.fromkeys(map(_record_key, workflows))
@@ -388,10 +466,20 @@ def _record_key(workflow: int) -> str:
     return f"{ENTRIES}{workflow:019d}"
 
 
-def _mark_all(store: str, keys: Iterable[str]) -> None:
-    with suppress(OSError):  # The disk is full.
-        for key in keys:
-            mark_written(store, key)
+def _is_new(earlier: StoredSet | None, key: str) -> bool:
+    """Return whether a file appeared while another run of the project was running, which may still write it."""
+    with suppress(FileNotFoundError):  # That run has been deleted.
+        return earlier is not None and bool(earlier.packs) and not earlier.find(key)
+    return False
+
+
+def _started_attempts(live: LiveWorkflow) -> list[AttemptId]:
+    return [
+        AttemptId(live.row.id, name, index, item.number)
+        for name, task in live.tasks.items()
+        for index, item in enumerate(task.items)
+        if item.live is not None
+    ]
 
 
 def _storage_error(error: OSError) -> Unavailable:
@@ -420,20 +508,6 @@ def _outputs(run: _Run, live: LiveWorkflow) -> tuple[str, ...]:
     return run.declared[1]
 
 
-def _upstream_periods(run: _Run, live: LiveWorkflow, name: str) -> list[tuple[int, int]]:
-    """Return the time in which the tasks and runs that a task waited for may have written files."""
-    task = live.tasks[name]
-    vertex = task.vertex
-    until_ns = (task.row.opened_at_ms + 1) * MS_NS
-    if vertex.producer or not task.row.opened_at_ms:
-        until_ns = FOREVER_NS
-    if live.row.after_runs:
-        return [(0, until_ns)]
-    if run.entry.first_launch_at_ns and (vertex.spec.needs or vertex.producer or vertex.is_final):
-        return [(run.entry.first_launch_at_ns, until_ns)]
-    return []
-
-
 def _start_times(task: LiveTask, launched_item: int) -> Iterator[int]:
     """Yield when each of the other items started, if it has succeeded or runs on."""
     for index, item in enumerate(task.items):
@@ -452,10 +526,3 @@ def _packs_at(submissions: list[Submission], times_ms: Iterable[int]) -> set[tup
     since_ms = [each.since_ms for each in submissions]
     indexes = {max(bisect_right(since_ms, at_ms) - 1, first) for at_ms in times_ms}
     return {tuple(submissions[index].packs) for index in indexes}
-
-
-def _earlier_attempt_at_ns(live: LiveWorkflow, attempt: AttemptId) -> int:
-    """Return a time before the item's earlier attempts in this round began, or 0 if it had none."""
-    if attempt.attempt <= live.tasks[attempt.task].row.attempts_before + 1:
-        return 0
-    return max(live.row.first_attempt_at_ms or 0, live.tasks[attempt.task].row.opened_at_ms) * MS_NS

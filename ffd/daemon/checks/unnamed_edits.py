@@ -14,10 +14,12 @@ from contextlib import suppress
 from ffd.core.model import Workflow
 from ffd.core.repeats.source_files import source_of
 from ffd.core.spec import Spec
-from ffd.daemon.checks.submitted_sources import MS_NS, SubmittedSources
+from ffd.daemon.checks.submitted_sources import SubmittedSources
 from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.changes import EDITS, TaskView
 from ffd.host.submitted.store import Entry, SourceStore
-from ffd.host.submitted.texts import OLDER, TaskView, key_of
+from ffd.host.submitted.texts import key_of
+from ffd.portable.command_words import is_source
 
 FILES_COUNT = 10  # that are reported for one result
 
@@ -38,13 +40,11 @@ class UnnamedEdits:
     def since(self, at_ms: int) -> list[str]:
         """Return the files that differ from those with which tasks started at `at_ms`. This blocks."""
         row = self._row
-        view = self._sources.for_result(self._entry, at_ms)
+        view = self._sources.for_result(row, self._entry, at_ms)
         if view is None:
             return []
         if view.stored_at_ns not in self._found:
             found = self._found[view.stored_at_ns] = []
-            # A change during the run may be a task's own write, which ffd does not always see.
-            view.unobserved = ((row.accepted_at_ms * MS_NS, (row.ended_at_ms + 1) * MS_NS),)
             root = os.path.join(os.path.realpath(visit(row.base_dir)), "")
             with suppress(OSError):
                 for key in edited_keys(view):
@@ -55,10 +55,12 @@ class UnnamedEdits:
 
 
 def edited_keys(view: TaskView) -> Iterator[str]:
-    """Yield the stored files that a person has edited, so that a task would get their `OLDER` text. This blocks."""
+    """Yield the stored code and settings that a person has edited. This blocks."""
     runs_dir = os.path.dirname(view.stored.store)
-    for key in SourceStore(runs_dir, local_runs_dir=runs_dir).differing(view.stored):  # This reads only the packs.
-        if os.path.exists(key) and view.verdict(key) == OLDER:
+    differing = SourceStore(runs_dir, local_runs_dir=runs_dir).differing(view.stored)  # This reads only the packs.
+    view.scan(differing)
+    for key in differing:
+        if os.path.exists(key) and (is_source(key) or view.is_source(key)) and view.verdict(key) in EDITS:
             yield key
 
 

@@ -20,7 +20,7 @@ from ffd.daemon.checks.named_files import READ_BYTES, expand_glob, is_data
 from ffd.host.file_changes.named_paths import KERNEL_PATHS
 from ffd.host.file_changes.stalls import visit
 from ffd.host.file_changes.submitted import read_submitted
-from ffd.host.submitted.texts import TaskView, key_of
+from ffd.host.submitted.changes import TaskView
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, COMMENT, MAKEFILES, Word, is_source, join_path, names_in
 from ffd.portable.program_files import FILES_COUNT, inputs_of, locate, used_files
@@ -108,7 +108,7 @@ class UsedVersions:
         """Return False only for stored settings whose writes ffd would have seen, so that any change is an edit."""
         if self._view is None or not self._runs_only_python or not self._view.stored.find(path):
             return True
-        return TaskView(self._view.stored, 0, CODE_SUFFIXES).is_marked(key_of(path))
+        return False
 
 
 def _words_in(word: Word, path: str, text: str) -> Iterable[Word]:

@@ -68,14 +68,12 @@ class Entry(msgspec.Struct):
     Attributes:
         accepted_at_ms: When the run was accepted. This reveals an ID that was reused after a crash or a restore.
         submissions: The oldest first.
-        first_launch_at_ns: When the first task of the current round was launched, or 0. A lone task does not set it.
         copies: The hidden copies of scripts in the user's directory.
         named_files: The run's encoded `submitted_files.Record`, if the file with that record is not enough.
     """
 
     accepted_at_ms: int
     submissions: list[Submission] = []
-    first_launch_at_ns: int = 0
     copies: list[str] = []
     named_files: bytes = b""
 

@@ -1,22 +1,18 @@
-"""Read the text that a run was submitted with, and decide which files a task gets from there instead of the disk.
+"""Read the text that a run was submitted with.
 
     <store>/packs/<name>       what one submission has added (see `StoredSet`)
-    <store>/written/<digest>   an empty *mark*, whose time says when a task last wrote the path with that digest
 
 A *set* is the files of one submission.
 A file's *key* is its real directory and its own name. A link is stored with its target's text.
 
-A copy of this file runs as each Python process starts, on Python 3.8 or newer. It must be quick to import, and not
-import ffd.
-
-`StoredSet` reads the packs. `TaskView.verdict` makes the decision for one file, in both the daemon and the `hook`.
+Tasks run a copy of this file (see `hook`).
 """
 
 from __future__ import annotations
 
 import os
 from errno import EIO
-from os import close, fstat, lstat, pread, stat, utime  # A program's mocks must not see these calls.
+from os import close, fstat, pread, stat  # A program's mocks must not see these calls.
 from os import open as open_fd
 from stat import S_ISREG
 from zlib import crc32, decompress
@@ -24,49 +20,16 @@ from zlib import error as zlib_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    Period = tuple[int, int]  # its start and end, in nanoseconds since the epoch
+    from collections.abc import Sequence
 
 PACKS, MARKS = "packs", "written"
-FOREVER_NS = 1 << 62
-CLOCK_TICK_NS = 4_000_000  # File times can lag behind the clock by this much.
 HEADER_SIZE_CHARS = 16
-SETTINGS_DIRS = frozenset({"conf", "config", "configs", "cfg", "cfgs"})
-SETTINGS_LEVELS_COUNT = 3  # as in conf/server/db/mysql.yaml
-
-# What a task gets of a stored file.
-SAME = "same"  # The disk has the submitted text.
-OLDER = "older"  # It gets the submitted text in place of the disk's.
-OUTPUT = "output"  # It gets what a task wrote there.
-UNSETTLED = "unsettled"  # It gets the disk's settings, which either a person or an unobserved program has changed.
+INDEX_HEADER_BYTES = 24
 
 
 def key_of(path: str) -> str:
     directory, name = os.path.split(path)
     return os.path.join(os.path.realpath(directory or "."), name)
-
-
-def settings_dir_of(key: str) -> str:
-    """Return the directory such as `conf` that a file belongs to, or "" if there is none or it has been deleted."""
-    for _ in range(SETTINGS_LEVELS_COUNT):
-        key = os.path.dirname(key)
-        if os.path.basename(key) in SETTINGS_DIRS and os.path.lexists(key):
-            return key
-    return ""
-
-
-def _changed_ns(path: str) -> int:
-    """Return when a file last changed. For a deleted file, that is the time of the directory that lost it."""
-    while not os.path.lexists(path):
-        path = os.path.dirname(path)
-    try:
-        return max(stat(path).st_ctime_ns, lstat(path).st_ctime_ns)
-    except FileNotFoundError:  # The link's target is gone.
-        return lstat(path).st_ctime_ns
-
-
-INDEX_HEADER_BYTES = 24
 
 
 def part_number(text: str, parts_count: int) -> int:
@@ -88,7 +51,7 @@ def fresh_status(path: str) -> os.stat_result:
         close(descriptor)
 
 
-def _read(path: str, size: int, offset: int = 0) -> bytes:
+def read_bytes(path: str, size: int, offset: int = 0) -> bytes:
     descriptor = open_fd(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
         return pread(descriptor, size, offset) if S_ISREG(fstat(descriptor).st_mode) else b""
@@ -121,6 +84,7 @@ class StoredSet:
         self.packs = packs
         self.has_index = bool(packs) and "-" in packs[0]
         self._part_places = [] if self.has_index else list(packs)
+        self._statuses: dict[str, tuple[int, int] | None] = {}
         self._parts: dict[str, tuple[set[str], dict[str, str]]] = {}  # by place, the base names and the rows by key
 
     def find(self, path: str) -> str:
@@ -149,6 +113,12 @@ class StoredSet:
         fields = self._row(key)[0].split()
         return (int(fields[0]), int(fields[1])) if fields else None
 
+    def statuses(self) -> dict[str, tuple[int, int] | None]:
+        """Return the `status` of each listed file."""
+        if not self._statuses:
+            self._statuses = {key: self.status(key) for key in self.paths()}
+        return self._statuses
+
     def is_unchanged(self, key: str) -> bool:
         """Return whether the disk has a listed file's text or, if none is stored, its size and modification time."""
         signature, _, place = self._row(key)
@@ -162,7 +132,7 @@ class StoredSet:
         if signature == signature_of(status):
             return True
         text = self._blob(place)
-        return _read(key, len(text) + 1) == text
+        return read_bytes(key, len(text) + 1) == text
 
     def index_place(self) -> str:
         header = self._bytes_at(f"{self.packs[0]}:0:{INDEX_HEADER_BYTES}")
@@ -204,7 +174,7 @@ class StoredSet:
 
     def _bytes_at(self, place: str) -> bytes:
         pack, offset, size = place.split(":")
-        blob = _read(f"{self.store}/{PACKS}/{pack}", int(size), int(offset))
+        blob = read_bytes(f"{self.store}/{PACKS}/{pack}", int(size), int(offset))
         if len(blob) < int(size):
             raise DamagedError(self.store)
         return blob
@@ -214,92 +184,3 @@ class StoredSet:
             return decompress(self._bytes_at(place)) if self.has_index else self._bytes_at(place)
         except (ValueError, zlib_error):
             raise DamagedError(self.store) from None
-
-
-def _mark_of(store: str, key: str) -> str:
-    from hashlib import sha256  # Most processes never get here.
-
-    return f"{store}/{MARKS}/{sha256(os.fsencode(key)).hexdigest()[:32]}"
-
-
-def mark_written(store: str, key: str) -> None:
-    """Note that a task writes a file or replaces a directory. That makes it an output for the runs that exist now."""
-    mark = _mark_of(store, key)
-    close(open_fd(mark, os.O_WRONLY | os.O_CREAT, 0o600))
-    utime(mark)
-
-
-class TaskView:
-    """The source files as one task gets them.
-
-    Attributes:
-        stored_at_ns: When the set was read. Earlier writes of tasks are part of it.
-        code_suffixes: The endings of code. The other files are settings, unless they start with `#!`.
-        outputs: The absolute paths that the run declares as artifacts or checkpoints.
-        unobserved: The periods in which programs ran whose writes ffd does not see.
-    """
-
-    def __init__(
-        self,
-        stored: StoredSet,
-        stored_at_ns: int,
-        code_suffixes: Iterable[str],
-        outputs: Iterable[str] = (),
-        unobserved: Iterable[Period] = (),
-    ) -> None:
-        self.stored = stored
-        self.stored_at_ns = stored_at_ns
-        self.code_suffixes = tuple(code_suffixes)
-        self.outputs = tuple(outputs)
-        self.unobserved = tuple(unobserved)
-
-    def older_text(self, path: str) -> bytes | None:
-        """Return the submitted text of a file if the task gets it in place of the disk's, or else None."""
-        key = self.stored.find(path)
-        if key and self.verdict(key) == OLDER:
-            return self.stored.text_of_key(key)
-        return None
-
-    def verdict(self, key: str, more_unobserved: Callable[[], Iterable[Period]] = tuple) -> str:
-        """Return what the task gets of a stored file.
-
-        Deleted settings stay deleted, since most were old outputs, unless they were in a directory such as `conf`.
-        """
-        text = self.stored.text_of_key(key)
-        if text is None:
-            return SAME if self.stored.is_unchanged(key) else OUTPUT
-        is_code = key.endswith(self.code_suffixes) or text.startswith(b"#!")
-        is_deleted = False
-        try:
-            if _read(key, len(text) + 1) == text:
-                return SAME
-        except (FileNotFoundError, NotADirectoryError):
-            is_deleted = True
-            if not is_code and not settings_dir_of(key):
-                return OUTPUT
-        if self._is_output(key):
-            return OUTPUT
-        if is_code:
-            return OLDER
-        changed_ns = _changed_ns(key)
-        periods = (*self.unobserved, *more_unobserved())
-        if any(start_ns - CLOCK_TICK_NS <= changed_ns <= end_ns for start_ns, end_ns in periods):
-            return OUTPUT if is_deleted else UNSETTLED
-        return OLDER
-
-    def _is_output(self, key: str) -> bool:
-        paths = {os.path.realpath(key)}
-        while key != "/":
-            paths.add(key)
-            key = os.path.dirname(key)
-        return not paths.isdisjoint(map(os.path.realpath, self.outputs)) or any(map(self.is_marked, paths))
-
-    def is_marked(self, path: str) -> bool:
-        try:
-            descriptor = open_fd(_mark_of(self.stored.store, path), os.O_RDONLY)  # This refreshes the time on NFS.
-        except FileNotFoundError:
-            return False
-        try:
-            return fstat(descriptor).st_mtime_ns >= self.stored_at_ns - CLOCK_TICK_NS
-        finally:
-            close(descriptor)

@@ -12,7 +12,8 @@ from pathlib import Path
 
 FILE_NAME = "sitecustomize.py"
 RECORDER_MODULE = "_ffd_read_recorder"
-SUBMITTED_MODULE = "_ffd_submitted_hook"
+SUBMITTED_PREFIX = "_ffd_submitted_"
+SUBMITTED_MODULES = ("hook", "readers", "gaps", "changes", "activity", "texts")
 
 # Any Python may run this text, including 2.7. If no other `sitecustomize` exists, the last import raises the error that
 # Python expects in that case. `this` is needed because Python 2 clears the globals of a module that has no reference.
@@ -81,8 +82,8 @@ def recorder_files() -> dict[str, bytes]:
 def submitted_files() -> dict[str, bytes]:
     """Return the files of the directory that gives Python the submitted text if it is on PYTHONPATH."""
     package = Path(__file__).parents[2] / "host/submitted"
-    return {
-        FILE_NAME: (_START_TEMPLATE + _HAND_OVER).format(module=SUBMITTED_MODULE, is_beside_sdk=False).encode(),
-        f"{SUBMITTED_MODULE}.py": (package / "hook.py").read_bytes(),
-        "_ffd_submitted_texts.py": (package / "texts.py").read_bytes(),
-    }
+    files = {FILE_NAME: (_START_TEMPLATE + _HAND_OVER).format(module=f"{SUBMITTED_PREFIX}hook", is_beside_sdk=False)}
+    for name in SUBMITTED_MODULES:
+        source = (package / f"{name}.py").read_text("utf-8")
+        files[f"{SUBMITTED_PREFIX}{name}.py"] = source.replace("from ffd.host.submitted.", f"from {SUBMITTED_PREFIX}")
+    return {name: text.encode() for name, text in files.items()}

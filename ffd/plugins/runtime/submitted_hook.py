@@ -6,28 +6,31 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 
 | The journal shows                                                 | A replica that exits with 0                   |
 |-------------------------------------------------------------------|-----------------------------------------------|
-| An edited script that the hook cannot supply (`REFUSED`)          | Fails with the cause `input`                  |
+| An edited file that the hook cannot supply (`REFUSED`)            | Fails with the cause `input`                  |
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
 | An edited file of the command, and a Python that lacked the hook  | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
-| Settings that a person or an unobserved program changed           | Gets a doubt                                  |
+| Data that a person or native code changed while Python ran        | Gets a doubt                                  |
 | The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
 """
 
 import os
-import time
 from collections.abc import Iterable, Sequence
+from zlib import crc32
 
 from msgspec.structs import replace
 
-from ffd.core.effects import Launch, Submitted, SubmittedFile
+from ffd.core.effects import Launch, SubmittedFile
+from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 from ffd.host.file_changes.submitted import doubt_about_edits
-from ffd.host.submitted import hook, texts
+from ffd.host.submitted import changes, hook
+from ffd.host.submitted.activity import Activity
 from ffd.host.submitted.languages import is_foreign_code
+from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.recorded_reads import encode_settings
 from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
@@ -37,6 +40,8 @@ SUFFIX = ".submitted"
 NAMED, IMPORTED, OTHER = "named", "imported", "other"
 CACHED = "cached"  # The task has `cache`.
 BRANCHES = "branches"  # Its shell code may skip a command.
+# Code, settings and compiled libraries. A change of these while Python runs is an edit (see `changes`).
+WATCHED_SUFFIXES = (*CODE_SUFFIXES, *SETTINGS_SUFFIXES, *MAKEFILES, ".so", ".dylib")
 ADVICE = "run `ffd retry` to use the new text, or submit with `--code .`"
 
 
@@ -50,13 +55,18 @@ def unsupplied_text(paths: Sequence[str]) -> str:
     return f"{some(paths)} changed after submission, and ffd cannot give this task the submitted text; {ADVICE}"
 
 
+def attempt_name(attempt: AttemptId) -> str:
+    """Return the name of an attempt in its markers (see `ffd.host.submitted.activity`)."""
+    return f"{attempt.workflow}.{crc32(attempt.task.encode()):08x}-{max(attempt.item, 0)}-{attempt.attempt}"
+
+
 def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> None:
     """Start the journal and the log of the replica whose files start with `prefix`, and add the settings to `env`."""
     submitted = launch.submitted
     assert submitted is not None
     if submitted.unsupplied:
         raise EditedFileError(unsupplied_text(submitted.unsupplied))
-    entries = [(texts.OLDER, path) for path in submitted.copied]
+    entries = [(changes.OLDER, path) for path in submitted.copied]
     if rank == launch.lead_rank:  # The other ranks may only wait, or run other programs.
         entries += [(NAMED, path) for path in submitted.named]
         entries += [(IMPORTED, path) for path in submitted.imported]
@@ -77,16 +87,19 @@ def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> 
         "store": [submitted.store],
         "pack": submitted.packs,
         "stored_at_ns": [str(submitted.stored_at_ns)],
+        "activity": [submitted.activity],
+        "run": submitted.runs,
+        "attempt": [attempt_name(launch.attempt)],
+        "root": [launch.base_dir],
         "journal": [prefix + SUFFIX],
         "code": CODE_SUFFIXES,
-        "source": (*CODE_SUFFIXES, *SETTINGS_SUFFIXES, ".json", *MAKEFILES),
+        "source": WATCHED_SUFFIXES,
         "output": submitted.outputs,
         "deleted": submitted.deleted,
-        "unobserved": [str(at_ns) for period in submitted.unobserved for at_ns in period],
     }
     if not submitted.runs_only_python:
-        settings["shell_since_ns"] = [str(submitted.earlier_attempt_at_ns or time.time_ns())]
-    if launch.is_sbatch and not submitted.earlier_attempt_at_ns:
+        settings["has_shell"] = ["1"]
+    if launch.is_sbatch:
         settings["is_sbatch"] = ["1"]
     if submitted.needs_hook:
         settings["has_edits"] = ["1"]
@@ -104,23 +117,31 @@ def _append(prefix: str, entries: Iterable[tuple[str, str]]) -> None:
         journal.write(os.fsencode("".join(f"{kind} {path}\0" for kind, path in entries)))
 
 
-def note_edits_in_queue(submitted: Submitted, prefix: str, edited: Sequence[SubmittedFile]) -> list[SubmittedFile]:
-    """Add the files that were edited while a job waited in Slurm's queue to its journal.
+def note_job_start(launch: Launch, prefix: str, started_s: int, edited: Sequence[SubmittedFile]) -> list[SubmittedFile]:
+    """Begin the gap of an `sbatch` task, and add the files that were edited in Slurm's queue to its journal.
 
     Return the edited files that the job gets from the disk, because they were not stored or may be a program's output.
     """
-    stored = texts.StoredSet(submitted.store, submitted.packs)
-    view = texts.TaskView(stored, submitted.stored_at_ns, CODE_SUFFIXES, submitted.outputs, submitted.unobserved)
+    submitted = launch.submitted
+    assert submitted is not None
+    stored = StoredSet(submitted.store, submitted.packs)
+    activity = Activity(submitted.activity)
+    view = changes.TaskView(
+        stored, submitted.stored_at_ns, activity, submitted.runs, CODE_SUFFIXES, WATCHED_SUFFIXES, submitted.outputs
+    )
+    view.start_job(attempt_name(launch.attempt), launch.base_dir, started_s * 10**9)
     entries = []
     others = []
     for file in edited:
         key = stored.find(file.path)
-        verdict = view.verdict(key) if key else texts.UNSETTLED
-        if verdict == texts.UNSETTLED:
-            others.append(file)
-        elif verdict == texts.OLDER and is_foreign_code(key, stored.text_of_key(key) or b""):
+        verdict = view.verdict(key) if key else changes.UNSETTLED
+        if verdict in (changes.MIXED, changes.UNSTORED) and view.is_source(key):
             entries.append((hook.REFUSED, key))
-        elif verdict == texts.OLDER:
+        elif verdict in (changes.UNSETTLED, changes.UNSTORED):
+            others.append(file)
+        elif verdict == changes.OLDER and is_foreign_code(key, stored.text_of_key(key) or b""):
+            entries.append((hook.REFUSED, key))
+        elif verdict == changes.OLDER:
             entries.append((IMPORTED if key.endswith(".py") else NAMED, key))
     _append(prefix, entries)
     return others
@@ -136,7 +157,7 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
     has_hook = hook.STARTED in paths
     has_succeeded = exited.exit_code == 0 and not exited.signal
     unsupplied = paths.get(hook.REFUSED, [])
-    opened = {path for kind in (texts.OLDER, texts.OUTPUT, texts.UNSETTLED) for path in paths.get(kind, ())}
+    opened = {path for kind in (changes.OLDER, changes.OUTPUT, changes.UNSETTLED) for path in paths.get(kind, ())}
     used = paths.get(NAMED, []) + paths.get(IMPORTED, [])
     if has_succeeded and not has_hook and BRANCHES not in paths:
         unsupplied = unsupplied + used
@@ -147,13 +168,13 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
 
     expected = [path for kind in ((NAMED,) if has_hook else (NAMED, IMPORTED, OTHER)) for path in paths.get(kind, ())]
     doubts = exited.doubts
-    if doubt := doubt_about_edits(paths.get(texts.UNSETTLED, ())):
+    if doubt := doubt_about_edits(paths.get(changes.UNSETTLED, ())):
         doubts += (doubt,)
     elif bypassed := [path for path in expected if path not in opened]:
         text = f"{some(bypassed)} changed after submission, and the task may have got the new content"
         doubts += (new_doubt("edited_file", f"{text}; to run a copy, use `--code .`"),)
     warnings = exited.artifact_warnings
-    if (older := paths.get(texts.OLDER)) and (CACHED in paths or exited.reads is not None):
+    if (older := paths.get(changes.OLDER)) and (CACHED in paths or exited.reads is not None):
         text = f"the task ran the submitted text of {some(older)}, which has changed, so this result is not cached"
         warnings = {**warnings, EDITED_FILES_WARNING: text}
     return replace(exited, doubts=doubts, artifact_warnings=warnings)

@@ -44,7 +44,7 @@ from ffd.plugins.runtime.slurm.scripts.submission import Submission, read_job
 from ffd.plugins.runtime.slurm.scripts.successors import outlasting_jobs, successor_text
 from ffd.plugins.runtime.slurm.scripts.turns import Turns
 from ffd.plugins.runtime.slurm.scripts.wrapper_client import ReadMetrics, SharedWrapper, Unpack
-from ffd.plugins.runtime.submitted_hook import note_edits_in_queue
+from ffd.plugins.runtime.submitted_hook import note_job_start
 from ffd.portable.masker import mask_file
 
 RECORD = ".json"
@@ -311,8 +311,8 @@ class ScriptJob:
         unkept = [file for file in files if not file.content]
         until_s = read_at_s + 1 if is_script else read_at_s
         edited = list(await self._context.disk.run(find_edits, unkept, until_s * 1_000)) if unkept else []
-        if edited and (submitted := self._launch.submitted):
-            edited = await self._context.disk.run(note_edits_in_queue, submitted, self._shared_prefix, edited)
+        if self._launch.submitted and not is_script:
+            edited = await self._context.disk.run(note_job_start, self._launch, self._shared_prefix, read_at_s, edited)
         if doubt := doubt_about_edits([file.name or file.path for file in edited]):
             self._context.report(DoubtFound(self.record.attempt, doubt))
 

@@ -1,0 +1,64 @@
+"""Scan a run's stored files before each launch and after each attempt, and keep the attempts' markers.
+
+The hook scans inside a task, so these scans cover the rest: the time in which the run waits, and the last gap of a
+script. `host.submitted.changes` has the rules, and `host.submitted.activity` the markers. Everything here blocks.
+"""
+
+import os
+import shutil
+from collections.abc import Collection, Container, Iterable, Mapping
+from contextlib import suppress
+from hashlib import sha256
+
+from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.activity import COMMAND, GAP, QUEUED, names_in
+from ffd.host.submitted.changes import CHANGES, FOREVER_NS, TaskView
+from ffd.host.submitted.texts import StoredSet
+
+ACTIVITY = "activity"
+
+
+def activity_directory(store: str, base_dir: str) -> str:
+    return f"{store}/{ACTIVITY}/{sha256(os.fsencode(base_dir)).hexdigest()[:16]}"
+
+
+def begin_gap(view: TaskView, attempt: str, is_sbatch: bool) -> None:
+    """Note that an attempt starts a program other than Python, unless this launch is a repetition."""
+    if not any(owner == attempt for owner, _, _ in view.activity.markers()):
+        view.activity.add(attempt, QUEUED if is_sbatch else GAP, COMMAND)
+
+
+def scan(
+    view: TaskView, differing: list[str], ended: Mapping[str, bool], latest: StoredSet, live_runs: Container[int]
+) -> None:
+    """Decide about the `differing` files, and then remove the markers of the attempts that have ended.
+
+    `ended` says for each whether it has succeeded. If it has, it ended in a gap even if a Python process was killed
+    before it could say so. `latest` is the newest set of any run, which may have files that these attempts created.
+    """
+    activity = view.activity
+    visit(activity.directory)
+    markers = activity.markers()
+    ends_gap = any(ended.get(attempt) and kind in (GAP, QUEUED) for attempt, kind, _ in markers)
+    view.scan(_answering([*differing, *view.added_modules()]), 0 if ends_gap else FOREVER_NS)
+    for key, writers in activity.writes().items() if ended else ():
+        if not ended.keys().isdisjoint(writers) and (view.stored.find(visit(key)) or latest.find(key)):
+            view.mark(key, min(writers.values()))
+    for attempt, kind, process in markers:
+        if attempt in ended or int(attempt.partition(".")[0]) not in live_runs:
+            activity.remove(attempt, kind, process)
+
+
+def _answering(keys: Iterable[str]) -> Iterable[str]:
+    for key in keys:
+        with suppress(TimeoutError):
+            yield visit(key)
+
+
+def delete_unused(store: str, kept_runs: Container[int], base_dirs: Collection[str]) -> None:
+    """Delete the decisions of all but `kept_runs`, and the markers of all projects but those in `base_dirs`."""
+    used = {activity_directory(store, base_dir) for base_dir in base_dirs}
+    unused = {f"{store}/{ACTIVITY}/{name}" for name in names_in(f"{store}/{ACTIVITY}")} - used
+    unused |= {f"{store}/{CHANGES}/{run}" for run in names_in(f"{store}/{CHANGES}") if int(run) not in kept_runs}
+    for directory in unused:
+        shutil.rmtree(directory, ignore_errors=True)

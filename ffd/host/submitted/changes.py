@@ -1,0 +1,346 @@
+"""Decide whether a changed file is a person's edit, which a task must not get, or the output of a task.
+
+ffd sees what Python writes. For all else, it *scans* the stored files at both ends of each *gap*, which is a time in
+which another program runs (see `activity`). A scan decides about each *version* of a file that no scan has seen:
+
+| The version appeared    | Code or settings | Other text                                | Data without stored text |
+|-------------------------|------------------|-------------------------------------------|--------------------------|
+| In a gap of the run     | An output        | An output                                 | An output                |
+| In a gap of another run | An edit          | An output, unless that changed code too   | An output                |
+| While only Python ran   | An edit          | An edit, if code or settings changed too  | An output                |
+| While the run waited    | An edit          | An edit                                   | An edit                  |
+
+In the third row, native code or a server may have written the data. Scans compare versions and not clocks, because the
+clock of a file server can be wrong by more than a gap.
+
+    <store>/changes/<run>/<stored_at_ns>.<host>   the run's decisions, as `VERDICT VERSION KEY` entries
+    <store>/written/<digest>                      a *mark* for other runs: the version that a task left in a file
+
+Tasks run a copy of this file (see `hook`).
+"""
+
+from __future__ import annotations
+
+import os
+from os import stat  # A program's mocks must not see this call.
+from time import time_ns
+
+from ffd.host.submitted.activity import (
+    CLOCK,
+    COMMAND,
+    GAP,
+    HOST,
+    QUEUED,
+    append_entries,
+    held_open,
+    names_in,
+    read_entries,
+)
+from ffd.host.submitted.texts import MARKS, fresh_status
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from ffd.host.submitted.activity import Activity
+    from ffd.host.submitted.texts import StoredSet
+
+CHANGES = "changes"
+FOREVER_NS = 1 << 62
+NEAR_NS = 120 * 10**9  # A person saves the files of one change within this time.
+SKEW_NS = 60 * 10**9  # A file system's clock is assumed to be wrong by less than this.
+DELETED = "deleted"  # the version of a missing file
+
+# A *verdict* says what a task gets of a file.
+SAME = "same"  # The disk has the submitted text.
+OLDER = "older"  # It gets the submitted text in place of an edit. An added module is left out of listings.
+OUTPUT = "output"  # It gets what a task wrote there.
+UNSETTLED = "unsettled"  # It gets the disk's data, which either a person or native code has changed.
+UNSTORED = "unstored"  # The file was edited, and its text is not stored.
+MIXED = "mixed"  # A program has changed edited code or settings, so neither version is what was submitted.
+REPLACED = "replaced"  # This is no verdict, but the note that Python has replaced an edit.
+EDITS = (OLDER, UNSTORED, MIXED)
+
+
+def version_of(path: str) -> str:
+    try:
+        status = stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return DELETED
+    return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ino}"
+
+
+def _status_of(path: str) -> tuple[int, int] | None:
+    try:
+        status = stat(path)
+    except OSError:
+        return None
+    return status.st_size, status.st_mtime_ns
+
+
+def _changed_ns(path: str) -> int:
+    """Return when a file last changed. For a deleted file, that is the time of the directory that lost it."""
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    return stat(path).st_ctime_ns
+
+
+class TaskView:
+    """The stored files as the tasks of one run get them. The methods block, and may raise OSError.
+
+    Attributes:
+        stored_at_ns: When the set was read.
+        runs: The IDs of the run, and of those that it has waited for. What any of them wrote is an output.
+        code_suffixes, source_suffixes: The endings of code, and those of code or settings.
+        outputs: The absolute paths that the run declares as artifacts or checkpoints.
+        may_be_written: Whether a program may have written a data file since the last scan, without a gap.
+    """
+
+    def __init__(
+        self,
+        stored: StoredSet,
+        stored_at_ns: int,
+        activity: Activity,
+        runs: Sequence[str],
+        code_suffixes: Iterable[str],
+        source_suffixes: Iterable[str],
+        outputs: Iterable[str] = (),
+        may_be_written: Callable[[str], bool] = lambda key: True,
+    ) -> None:
+        self.stored = stored
+        self.stored_at_ns = stored_at_ns
+        self.activity = activity
+        self.runs = runs
+        self.code_suffixes = tuple(code_suffixes)
+        self.source_suffixes = tuple(source_suffixes)
+        self.outputs = tuple(outputs)
+        self.may_be_written = may_be_written
+        self._module_directories: set[str] | None = None
+        self._decided: dict[str, dict[str, str]] = {}  # by key, the verdict of each version
+
+    # --------------------------------------------------------------------------------------------------------- verdicts
+
+    def older_text(self, path: str) -> bytes | None:
+        """Return the submitted text of a file if the task gets it in place of the disk's, or else None."""
+        key = self.stored.find(path)
+        return self.stored.text_of_key(key) if key and self.verdict(key) == OLDER else None
+
+    def verdict(self, key: str, scan: Callable[[list[str]], None] | None = None) -> str:
+        """Return what the task gets of a file. If its version is new, call `scan` with all changed files first."""
+        if self.stored.find(key) and self.stored.is_unchanged(key):
+            return SAME
+        if self._is_declared(key) or self._is_written_by_run(key, self.activity.writes()):
+            return OUTPUT
+        version = version_of(key)
+        if version not in self._decided.get(key, ()):
+            self._load()
+        if version not in self._decided.get(key, ()):
+            (scan or self.scan)(self.changed_keys())
+        return self._decided.get(key, {}).get(version, OUTPUT)  # A file that is still changing is being written.
+
+    def is_code(self, key: str) -> bool:
+        return key.endswith(self.code_suffixes) or (self.stored.text(key) or b"").startswith(b"#!")
+
+    def is_source(self, key: str) -> bool:
+        """Return whether a file is code or settings. Native code hardly ever writes those."""
+        return key.endswith(self.source_suffixes) or self.is_code(key)
+
+    def origin_ns(self, key: str, writes: dict[str, dict[str, int]]) -> int | None:
+        """Return the time of the last version of a file that no task wrote, or None if that is the current one.
+
+        A run takes another run's output only if it was submitted with that version or a later one. Otherwise, a job
+        that formats an edited file would give the edit to all waiting jobs.
+        """
+        if key in writes:
+            return min(writes[key].values())
+        mark = self._mark_of(key)
+        if entries := read_entries(mark):
+            origin_ns, version = entries[0].split()
+            return int(origin_ns) if version == version_of(key) else None
+        status = _status_of(mark)  # The marks of 0.12.0 are empty.
+        return 0 if status and status[1] >= self.stored_at_ns else None
+
+    def has_edits(self) -> bool:
+        """Return whether a scan of this process has met an edit."""
+        return any(OLDER in versions.values() for versions in self._decided.values())
+
+    def replaced_edits(self) -> list[str]:
+        self._load()
+        return [key for key, versions in self._decided.items() if {MIXED, REPLACED} & set(versions.values())]
+
+    def _is_declared(self, key: str) -> bool:
+        paths = (f"{key}/", f"{os.path.realpath(key)}/")
+        return any(path.startswith(f"{os.path.realpath(output)}/") for output in self.outputs for path in paths)
+
+    def _is_written_by_run(self, key: str, writes: dict[str, dict[str, int]]) -> bool:
+        return any(map(self._is_own, (*writes.get(key, ()), *writes.get(os.path.realpath(key), ()))))
+
+    def _is_own(self, attempt: str) -> bool:
+        return attempt.partition(".")[0] in self.runs
+
+    # ------------------------------------------------------------------------------------------------------------ scans
+
+    def changed_keys(self) -> list[str]:
+        """Return the stored files that have another size or time now, and the added modules."""
+        statuses = self.stored.statuses()
+        return [key for key in statuses if statuses[key] != _status_of(key)] + self.added_modules()
+
+    def added_modules(self, directory: str = "") -> list[str]:
+        """Return the Python files that have appeared beside stored ones, in one `directory` or in all."""
+        if directory and not self._is_newer(directory, by_ns=-SKEW_NS):
+            return []
+        if self._module_directories is None:
+            self._module_directories = {key.rpartition("/")[0] for key in self.stored.paths() if key.endswith(".py")}
+        found = []
+        for each in self._module_directories & {os.path.realpath(directory)} if directory else self._module_directories:
+            if self._is_newer(each, by_ns=-SKEW_NS):
+                keys = [f"{each}/{name}" for name in names_in(each) if name.endswith(".py") and name[0] != "."]
+                found += [key for key in keys if key not in self.stored.statuses() and self._is_newer(key)]
+        return found
+
+    def _is_newer(self, path: str, by_ns: int = 0) -> bool:
+        status = _status_of(path)
+        return status is not None and status[1] > self.stored_at_ns + by_ns
+
+    def scan(self, keys: Iterable[str], gap_since_ns: int = FOREVER_NS) -> None:
+        """Decide about the new versions of the changed `keys`. A gap that ends now began at the file time given."""
+        versions = {key: version_of(key) for key in keys}
+        if not versions:
+            return
+        # Others record their decisions before they remove their markers, so the markers are read first.
+        writes = self.activity.writes()
+        gaps = self.activity.attempts_in_gap()
+        self._load()
+        new = [key for key, version in versions.items() if version not in self._decided.get(key, ())]
+        new = [key for key in new if not (self.stored.find(key) and self.stored.is_unchanged(key))]
+        if any(map(self._is_own, gaps)):
+            gap_since_ns = 0
+
+        written = {key for key in new if self._is_output(key, writes)}
+        in_gap = {key for key in new if key not in written and _changed_ns(key) >= gap_since_ns}
+        if others := {os.path.realpath(key): key for key in new if key not in written | in_gap}:
+            written |= {others[path] for path in held_open(set(others))}
+        verdicts = dict.fromkeys(written, OUTPUT)
+        sources = set(filter(self.is_source, new))
+        for key in in_gap:
+            was_edited = key in sources and not set(EDITS).isdisjoint(self._decided.get(key, {}).values())
+            verdicts[key] = MIXED if was_edited else OUTPUT
+        verdicts |= {key: self._verdict_of_edit(key) for key in sources - verdicts.keys()}
+        self.record({key: (versions[key], verdict) for key, verdict in verdicts.items()})
+
+        data = [key for key in new if key not in verdicts]
+        edit_times = self._source_edit_times() if data else []
+        self.record({key: (versions[key], self._verdict_of_data(key, edit_times, bool(gaps))) for key in data})
+        # A gap that changes code, such as `git checkout`, concerns no other run.
+        shared = written | (in_gap if sources.isdisjoint(in_gap) else set())
+        shared |= {key for key in data if self.may_be_written(key) and self.stored.text(key) is None}
+        for key in shared - sources:
+            self.mark(key, origin_ns=0)
+
+    def start_job(self, attempt: str, directory: str, started_ns: int) -> int:
+        """Begin the gap of an `sbatch` task whose job has left Slurm's queue. What changed before that is an edit.
+
+        Return the start by the clock of the project's `directory`. If that clock is unknown, err on the early side.
+        """
+        self.activity.add(attempt, CLOCK, HOST, [""])
+        probe = fresh_status(self.activity.path_of(attempt, CLOCK, HOST))
+        started_ns += probe.st_mtime_ns - time_ns() if probe.st_dev == stat(directory).st_dev else -SKEW_NS
+        if (attempt, QUEUED, COMMAND) in self.activity.markers():
+            may_be_written = self.may_be_written
+            self.may_be_written = lambda key: False
+            self.scan(self.changed_keys(), started_ns)
+            self.may_be_written = may_be_written
+            self.activity.add(attempt, GAP, COMMAND)
+            self.activity.remove(attempt, QUEUED, COMMAND)
+        return started_ns
+
+    def _is_output(self, key: str, writes: dict[str, dict[str, int]]) -> bool:
+        """Return whether a task is known to write a file. Data that the run has written once remains its output."""
+        if self._is_declared(key) or self._is_written_by_run(key, writes):
+            return True
+        if not self.is_source(key) and OUTPUT in self._decided.get(key, {}).values():
+            return True
+        status = self.stored.status(key) if self.stored.find(key) else None
+        origins = [self.origin_ns(path, writes) for path in {key, os.path.realpath(key)}]
+        return any(each is not None and each <= (status[1] if status else self.stored_at_ns) for each in origins)
+
+    def _verdict_of_edit(self, key: str) -> str:
+        """Return the verdict of an edit. A person who deletes data or a directory of outputs wants them gone."""
+        if not self.stored.find(key):
+            return OLDER
+        has_text = self.stored.text_of_key(key) is not None
+        if os.path.exists(key):
+            return OLDER if has_text else UNSTORED
+        is_needed = self.is_code(key) or (self.is_source(key) and os.path.isdir(os.path.dirname(key)))
+        return OLDER if has_text and is_needed else OUTPUT
+
+    def _verdict_of_data(self, key: str, edit_times: list[int], is_other_run_in_gap: bool) -> str:
+        verdict = self._verdict_of_edit(key)
+        if not is_other_run_in_gap and not self.may_be_written(key):
+            return verdict
+        if verdict != OLDER:
+            return OUTPUT
+        changed_ns = _changed_ns(key)
+        if any(abs(changed_ns - at_ns) < NEAR_NS for at_ns in edit_times):
+            return OLDER
+        return OUTPUT if is_other_run_in_gap else UNSETTLED
+
+    def _source_edit_times(self) -> list[int]:
+        edited = [key for key, versions in self._decided.items() if versions.get(version_of(key)) in EDITS]
+        return [_changed_ns(key) for key in edited if self.is_source(key) and self.stored.find(key)]
+
+    # ---------------------------------------------------------------------------------------------------------- storage
+
+    def record(self, decisions: dict[str, tuple[str, str]]) -> None:
+        """Store the version and verdict of each file, unless it has changed again meanwhile."""
+        entries = []
+        for key, (version, verdict) in decisions.items():
+            if verdict == REPLACED or version == version_of(key):
+                self._decided.setdefault(key, {})[version] = verdict
+                entries.append(f"{verdict} {version} {key}")
+        if entries:
+            _unless_full(append_entries, f"{self._directory_of(self.runs[0])}/{self.stored_at_ns}.{HOST}", entries)
+
+    def _load(self) -> None:
+        """Read the decisions of all processes. An output wins over an edit, and only outputs outlast a submission."""
+        inherited = {}
+        for run in self.runs:
+            for name in names_in(self._directory_of(run)):
+                is_current = run == self.runs[0] and name.startswith(f"{self.stored_at_ns}.")
+                for entry in read_entries(f"{self._directory_of(run)}/{name}"):
+                    verdict, version, key = entry.split(" ", 2)
+                    known = self._decided.setdefault(key, {})
+                    if is_current and known.get(version) != OUTPUT:
+                        known[version] = verdict
+                    elif verdict in (OUTPUT, UNSETTLED) and version not in known:
+                        inherited[key, version] = verdict
+        for (key, version), verdict in inherited.items():
+            if version == version_of(key) and version not in self._decided[key] and self._is_changed(key):
+                self.record({key: (version, verdict)})  # The runs that wait for this one need it too.
+
+    def _is_changed(self, key: str) -> bool:
+        return not self.stored.find(key) or not self.stored.is_unchanged(key)
+
+    def _directory_of(self, run: str) -> str:
+        return f"{self.stored.store}/{CHANGES}/{run}"
+
+    def mark(self, key: str, origin_ns: int) -> None:
+        """Tell other runs that a task wrote the current version of a file."""
+        mark = self._mark_of(key)
+        new = f"{mark}.{HOST}.{os.getpid()}.{id(self)}"
+        _unless_full(append_entries, new, [f"{origin_ns} {version_of(key)}"])
+        _unless_full(os.replace, new, mark)
+
+    def _mark_of(self, key: str) -> str:
+        from hashlib import sha256  # Most processes never get here.
+
+        return f"{self.stored.store}/{MARKS}/{sha256(os.fsencode(key)).hexdigest()[:32]}"
+
+
+def _unless_full(write: Callable[..., None], *arguments: object) -> None:
+    """Call `write`, and go on if the disk is full. This process still knows its own decisions."""
+    try:
+        write(*arguments)
+    except OSError as error:
+        if error.errno is None:  # It comes from a signal handler.
+            raise

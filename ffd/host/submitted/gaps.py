@@ -1,0 +1,195 @@
+"""Scan the stored files whenever a task passes from Python to another program or back (see `changes`).
+
+    bash run.sh         gap ... gap     ... gap
+      python a.py           step   step
+        os.system(...)          gap
+
+Wherever ffd misses the end of a gap, the gap goes on. The task then gets the disk's files, as in a terminal.
+
+Tasks run a copy of this file (see `hook`).
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from os import getpid, getppid  # A program's mocks must not see these calls.
+from time import monotonic
+
+from ffd.host.submitted.activity import COMMAND, GAP, HOST, QUEUED, STEP
+from ffd.host.submitted.changes import FOREVER_NS
+from ffd.host.submitted.texts import read_bytes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from subprocess import Popen
+
+    from ffd.host.submitted.changes import TaskView
+
+PARENT_VARIABLE = "FFD_SUBMITTED_PID"  # the nearest Python process with the hook among a process's ancestors
+# A process that starts many programs stops scanning between them after this time, plus this share of its run time.
+SCANS_S, SCANS_SHARE = 0.2, 0.02
+STAT_BYTES = 1024
+SQUEUE_S = 30
+
+
+class Gaps:
+    """The gaps around and inside one Python process of `attempt`."""
+
+    def __init__(self, view: TaskView, attempt: str) -> None:
+        self._view = view
+        self._attempt = attempt
+        self._pid = getpid()
+        self._parent = os.environ.get(PARENT_VARIABLE)
+        self._is_step = False
+        self._ancestors_work: list[bytes] | None = None
+        self._has_gap = False
+        self._children: dict[object, Callable[[], Popen[bytes] | None] | None] = {}  # those that keep the gap open
+        self._services: list[Callable[[], Popen[bytes] | None]] = []
+        self._started_s = monotonic()
+        self._scans_s = 0.0
+
+    def start(self, has_shell: bool, job_directory: str | None) -> None:
+        """End the gap in which this process was started, if any. An `sbatch` task has a `job_directory`."""
+        os.environ[PARENT_VARIABLE] = str(self._pid)
+        view = self._view
+        if self._parent is None and not has_shell:
+            return
+        if self._parent == str(getppid()):  # A shell in between may have replaced itself with this process.
+            has_waited = _process_status(self._pid)[2] not in (b"", b"0")
+            if not has_waited and self._attempt not in view.activity.attempts_in_gap():
+                return
+        gap_since_ns = 0
+        markers = view.activity.markers()
+        is_queued = (self._attempt, QUEUED, COMMAND) in markers
+        if job_directory and (is_queued or (self._parent is None and "SLURM_ARRAY_TASK_ID" in os.environ)):
+            gap_since_ns = view.start_job(self._attempt, job_directory, _job_start_ns())
+        self._ancestors_work = self._work_of_ancestors()
+        view.scan(view.changed_keys(), gap_since_ns)
+        for attempt, kind, process in markers:
+            if (attempt, kind) == (self._attempt, STEP) and _has_ended(process):
+                view.activity.remove(attempt, kind, process)
+        if sys.platform == "linux" or not _is_in_background():
+            view.activity.add(self._attempt, STEP, _process_name())
+            self._is_step = True
+
+    def end(self) -> None:
+        """Hand over to the program that waits for this process, or that replaces it."""
+        if self._is_step and getpid() == self._pid:
+            self.scan(self._view.changed_keys())
+            self._view.activity.remove(self._attempt, STEP, _process_name())
+            self._is_step = False
+
+    def scan(self, keys: list[str]) -> None:
+        """Scan in the middle of this process. Its time was a gap if other programs ran beside it, as with `make -j`."""
+        work = self._ancestors_work
+        if work is not None and getpid() == self._pid:
+            self._ancestors_work = self._work_of_ancestors()
+        self._view.scan(keys, FOREVER_NS if work == self._ancestors_work else 0)
+
+    def _work_of_ancestors(self) -> list[bytes]:
+        """Return counters that grow whenever a shell or `make` above this process has waited for another child."""
+        counters = []
+        pid = getppid()
+        while pid > 1 and str(pid) != self._parent:
+            name, parent, counter, session = _process_status(pid)
+            if session != os.getsid(0) or name.startswith((b"python", b"ffd")):  # ffd's own wrappers
+                break
+            counters.append(counter)
+            pid = parent
+        return counters
+
+    # -------------------------------------------------------------------------------------------------------- children
+
+    def child_started(self, popen: Popen[bytes] | None = None, is_service: bool = False) -> None:
+        """Begin a gap for a program without the hook. Without `popen`, it lasts until `child_ended(None)`.
+
+        A *service* has a session of its own, as an experiment tracker's uploader does, and may live as long as the
+        task. Its time counts as a gap only if the program waits for its end.
+        """
+        from _weakref import ref
+
+        if not self._has_gap:
+            self._timed_scan(self.scan)
+        if popen is not None and is_service and self._has_time():
+            self._services.append(ref(popen))
+            return
+        self._children[None if popen is None else id(popen)] = None if popen is None else ref(popen)
+        if not self._has_gap:
+            self._has_gap = True
+            self._view.activity.add(self._attempt, GAP, _process_name())
+
+    def child_ended(self, pid: int | None) -> None:
+        """End the gap if no child without the hook is left. `pid` has just been waited for."""
+        if pid is None:
+            self._children.pop(None, None)
+        running = [child for child in self._services if _is_running(child(), pid)]
+        if len(running) < len(self._services) and sys.modules["threading"].main_thread().is_alive():  # not `atexit`
+            self._timed_scan(lambda keys: self._view.scan(keys, gap_since_ns=0))
+        self._services = running
+        self._children = {name: each for name, each in self._children.items() if not each or _is_running(each(), pid)}
+        if self._has_gap and not self._children and self._has_time():
+            self._timed_scan(lambda keys: self._view.scan(keys, gap_since_ns=0))
+            self._view.activity.remove(self._attempt, GAP, _process_name())
+            self._has_gap = False
+
+    def forget_children(self) -> None:
+        """Start afresh in a forked process, which has no children."""
+        self._children, self._services, self._has_gap = {}, [], False
+
+    def _timed_scan(self, scan: Callable[[list[str]], None]) -> None:
+        started_s = monotonic()
+        scan(self._view.changed_keys())
+        self._scans_s += monotonic() - started_s
+
+    def _has_time(self) -> bool:
+        return self._scans_s < SCANS_S + SCANS_SHARE * (monotonic() - self._started_s)
+
+
+def _is_running(popen: Popen[bytes] | None, ended_pid: int | None) -> bool:
+    return popen is not None and popen.returncode is None and (ended_pid is None or popen.pid != ended_pid)
+
+
+def _process_name() -> str:
+    return f"{getpid()}@{HOST}"
+
+
+def _has_ended(process: str) -> bool:
+    """Return whether the process of a marker was on this machine, and was killed before it could remove that."""
+    pid, _, host = process.partition("@")
+    try:
+        os.kill(int(pid), 0)
+    except OSError:
+        return host == HOST
+    return False
+
+
+def _process_status(pid: int) -> tuple[bytes, int, bytes, int]:
+    """Return a process's name, its parent, the page faults of its ended children, and its session. Needs Linux."""
+    try:
+        start, _, rest = read_bytes(f"/proc/{pid}/stat", STAT_BYTES).rpartition(b")")
+    except OSError:
+        return b"", 0, b"", -1
+    fields = rest.split()
+    return start.partition(b"(")[2], int(fields[1]), fields[8], int(fields[3])
+
+
+def _is_in_background() -> bool:
+    """Return whether a script has started this process with `&`, after which the script goes on."""
+    import signal
+
+    return signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+
+
+def _job_start_ns() -> int:
+    """Return when this Slurm job started, or 0 if that is unknown. Slurm has the variable since version 23.02."""
+    import subprocess
+
+    try:
+        command = ["squeue", "--noheader", "--format=%S", "--jobs", os.environ["SLURM_JOB_ID"]]
+        env = {**os.environ, "SLURM_TIME_FORMAT": "%s"}
+        seconds = os.environ.get("SLURM_JOB_START_TIME") or subprocess.check_output(command, env=env, timeout=SQUEUE_S)
+        return min(int(each) for each in seconds.split() if each.isdigit()) * 10**9
+    except (KeyError, OSError, ValueError, subprocess.SubprocessError):
+        return 0
