@@ -35,9 +35,10 @@ SHELL_COMMAND = (
     f'command -v bash >/dev/null && exec bash -euo pipefail "$0"; echo "{NO_BASH}"; exec /bin/sh -eu "$0"',
 )
 # Apptainer removes the image's files when its first process exits, but output filters may still need them. So this
-# shell opens the named pipe "$0" twice: to tell the artifact wrapper of the program's success, and to await its answer.
+# shell reports the program's success on a socket that it inherits from the artifact wrapper, and awaits the answer.
 HOLD = """# ffd holds the container
-trap : HUP INT QUIT TERM USR1 USR2 ALRM; "$@" || exit; [ ! -p "$0" ] || { : <"$0"; : >"$0"; }"""
+true >&9 || { echo "ffd: artifacts need descriptor 9; use an apptainer that passes it on" >&2; exit 126; }
+trap : HUP INT QUIT TERM USR1 USR2 ALRM; "$@" 9>&- && echo >&9 && read -r _ <&9"""
 HOST_SOFTWARE = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "CONDA_PREFIX", "BASH_ENV", "SHELL")  # never inherited
 
 

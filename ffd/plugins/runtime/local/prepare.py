@@ -312,8 +312,8 @@ def _add_wrappers(
         executable = command[0]
     elif image and in_place and in_place["places"]:
         _resolve_artifacts(in_place, env, image.inherited | env | {"PWD": cwd})
-        in_place["container_pipe"] = f"{prefix}.hold"
-        command = ("/bin/sh", "-c", container.HOLD, in_place["container_pipe"], *command)
+        in_place["holds_container"] = True
+        command = ("/bin/sh", "-c", container.HOLD, "ffd", *command)
     if image:
         mounts = (host.folders.root, *_create_cache_dirs(host), uv_program())
         command, env = image.wrap(command, cwd, env, mounts)

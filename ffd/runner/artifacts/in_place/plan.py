@@ -33,7 +33,7 @@ class ArtifactPlan(TypedDict, total=False):
     idle_s: float  # the task's idle timeout, or 0
     lead_rank: int  # the first rank of the gang role that has the artifacts
     forwards_stop: bool  # signals reach only the artifact wrapper, and not its whole process group
-    container_pipe: str  # where to create the named pipe of `container.HOLD`, if the program has a container
+    holds_container: bool  # whether the program runs in a container, under `container.HOLD`
 
     inputs: list[Input]
     notes: list[str]  # log lines about the inputs

@@ -23,6 +23,7 @@ else:
     import _signal as signal  # see `ffd.runner.program`
 
 NOT_FOUND, NOT_EXECUTABLE = 127, 126  # a shell's exit codes
+HOLD_DESCRIPTOR = 9  # the socket of `ffd.plugins.runtime.local.container.HOLD`
 
 
 def main(command: list[str]) -> NoReturn:
@@ -35,18 +36,17 @@ def main(command: list[str]) -> NoReturn:
     steps = ArtifactSteps(plan, env)
     if not steps.prepare():
         exit_as(1)
-    is_held = steps.has_files and _hold_container(plan.get("container_pipe", ""))
+    is_held = plan.get("holds_container", False)
     try:
-        if not steps.has_work_left():
+        if not is_held and not steps.has_work_left():
             for number in IGNORED_BY_PYTHON:
                 signal.signal(number, signal.SIG_DFL)
             os.execvpe(command[0], command, env)
-        code, was_stopped = _run(command, env, plan["forwards_stop"])
+        descriptors = {HOLD_DESCRIPTOR: _hold_container(steps.has_files)} if is_held else {}
+        code, was_stopped = _run(command, env, descriptors, plan["forwards_stop"])
     except OSError as error:
         notice(f"cannot start {command[0]}: {error.strerror}; {START_HINT}")
         exit_as(NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE)
-    if is_held:
-        os.unlink(plan["container_pipe"])
     if steps.registers and was_stopped:
         exit_as(-signal.SIGTERM)  # Even if the program exited with 0, its artifacts may be incomplete.
     if code != 0:
@@ -70,24 +70,23 @@ def check_input(arguments: list[str]) -> NoReturn:
     exit_as(0 if replica.attempt(lambda: replica.verify(name, path, *expected)) else 1)
 
 
-def _hold_container(pipe: str) -> bool:
-    """Wait for the output filters while their container still exists, in a thread. Return False without a container."""
-    try:
-        os.mkfifo(pipe, 0o600)
-    except OSError:  # `pipe` is empty, or the file system has no named pipes.
-        return False
+def _hold_container(has_files: bool) -> int:
+    """Wait for the output filters while their container still exists, in a thread. Return the container's socket."""
+    from socket import socketpair  # A shell that reads from a pipe would count as a filter.
     from threading import Thread
 
     from ffd.runner.processes import wait_for_filters
 
+    own, containers = socketpair()
+
     def wait() -> None:
-        os.close(os.open(pipe, os.O_WRONLY))
-        wait_for_filters(has_artifacts=True)
-        with open(pipe, "rb") as answer:
-            answer.read()
+        own.recv(1)
+        if has_files:
+            wait_for_filters(has_artifacts=True)
+        own.sendall(b"\n")
 
     Thread(target=wait, daemon=True).start()
-    return True
+    return containers.detach()
 
 
 def _working_directory(inherited: str) -> str:
@@ -96,7 +95,9 @@ def _working_directory(inherited: str) -> str:
     return inherited if is_right else os.getcwd()
 
 
-def _run(command: list[str], env: dict[str, str], forwards_signals: bool) -> tuple[int, bool]:
+def _run(
+    command: list[str], env: dict[str, str], descriptors: dict[int, int], forwards_signals: bool
+) -> tuple[int, bool]:
     """Run the program, and outlast its signals. Return its exit code, and whether it was asked to stop."""
     received: list[int] = []
     pid = 0
@@ -112,7 +113,8 @@ def _run(command: list[str], env: dict[str, str], forwards_signals: bool) -> tup
     for number in (*GROUP_SIGNALS, signal.SIGALRM):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, handle)
-    pid = os.posix_spawnp(command[0], command, env, setsigdef=IGNORED_BY_PYTHON)
+    actions = [(os.POSIX_SPAWN_DUP2, source, target) for target, source in descriptors.items()]
+    pid = os.posix_spawnp(command[0], command, env, file_actions=actions, setsigdef=IGNORED_BY_PYTHON)
     if signal.SIGTERM in received:  # It may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
     code = wait_for_child(pid)
