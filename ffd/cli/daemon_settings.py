@@ -3,11 +3,14 @@
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
+from msgspec.structs import replace
 
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.session import Session
 from ffd.cli.settings_file import read_settings, with_personal_defaults
 from ffd.portable import contexts
+from ffd.portable.contexts import state_address
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import Settings
@@ -15,8 +18,6 @@ if TYPE_CHECKING:
 
 def settings_to_start(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
     """Return the settings of a daemon that is about to start, and prepare the state directory if it uses Slurm."""
-    from msgspec.structs import replace
-
     loaded = read_settings(config)
     settings = _with_flags(session, loaded, given, has_file=bool(config))
     stated = replace(loaded.daemon, **given)  # only what the user has set, without the defaults of `_with_flags`
@@ -46,10 +47,6 @@ def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> 
 
 
 def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
-    import msgspec
-
-    from ffd.portable.contexts import state_address
-
     daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
     state = session.config.state
     has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN

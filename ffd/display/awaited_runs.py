@@ -1,12 +1,9 @@
 """Describe the runs that a workflow waits for (`after`), and those that its inputs came from."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
+from ffd.core.pages import InputPage, WorkflowPage
 from ffd.core.text import some
-
-if TYPE_CHECKING:
-    from ffd.core.pages import InputPage, WorkflowPage
 
 LISTED_INPUTS_COUNT = 10
 

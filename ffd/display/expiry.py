@@ -1,11 +1,7 @@
 """Describe when a finished workflow is deleted, and how to keep it."""
 
-from typing import TYPE_CHECKING
-
+from ffd.core.pages import WorkflowPage
 from ffd.display import terminal
-
-if TYPE_CHECKING:
-    from ffd.core.pages import WorkflowPage
 
 
 def expiry_text(page: WorkflowPage, ffd: str = "ffd") -> str:

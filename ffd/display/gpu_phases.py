@@ -1,9 +1,6 @@
 """Format the numbers of running, starting, stopping and reserved GPUs."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from ffd.core.pages import GpuPhases
+from ffd.core.pages import GpuPhases
 
 
 def gpu_amount(millis: int) -> str:

@@ -3,14 +3,12 @@
 import json
 from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ffd.core.final_tasks import final_task_names
+from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.core.text import counted
 from ffd.display import formatting, terminal
-
-if TYPE_CHECKING:
-    from ffd.core.pages import TaskPage, WorkflowPage
 
 RESULTS_SHOWN = 30
 VALUE_CHARS = 200

@@ -5,12 +5,9 @@ checkpoint, so it may or may not be lost.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
+from ffd.core.pages import TimePage
 from ffd.display import terminal
-
-if TYPE_CHECKING:
-    from ffd.core.pages import TimePage
 
 
 def time_facts(time: TimePage | None, *, is_sum: bool = False) -> list[tuple[str, str]]:

@@ -9,10 +9,12 @@ screen gets its fixes from `remedies`.
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from rich.text import Text
 
+from ffd.client.client import Client
+from ffd.core.commands import Done, NodesMarked
 from ffd.core.model import TERMINAL
 from ffd.core.pages import DrainPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
 from ffd.core.resources import in_units, parse_amount
@@ -22,10 +24,6 @@ from ffd.display.changed_run import changed_run_text
 from ffd.display.notices import wish_text
 from ffd.errors import Refusal
 from ffd.tui import state_styles
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
-    from ffd.core.commands import Done, NodesMarked
 
 STOPS_SHOWN = 8
 

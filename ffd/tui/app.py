@@ -8,7 +8,6 @@ Example:
 import re
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
 
 from textual import events
 from textual.app import App
@@ -16,6 +15,7 @@ from textual.binding import Binding
 from textual.filter import LineFilter
 from textual.widgets import Input
 
+from ffd.client.client import Client
 from ffd.core.pages import SAVED_STATE, WorkflowPage
 from ffd.display import refs, terminal
 from ffd.errors import FfdError
@@ -38,9 +38,6 @@ from ffd.tui.screens.workflows import MyRuns, Workflows
 from ffd.tui.shell_command import shell_command
 from ffd.tui.tenant_styles import TenantStyles
 from ffd.tui.widgets.question import Notice, Question
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 TOP_LEVEL_SCREENS: dict[str, Callable[[], Frame]] = {
     "overview": Overview, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,

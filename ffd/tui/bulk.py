@@ -6,19 +6,17 @@ meantime is refused, and one that has just joined the list is not affected.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from rich.text import Text
 
+from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.core.text import counted
 from ffd.display import formatting
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.tui import state_styles
 from ffd.tui.actions import WORKFLOW_ACTIONS, run_label
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 ACTIVE_STATES = ("admitted", "launching", "running", "stopping")  # of the items that hold resources
 

@@ -13,16 +13,14 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
+from ffd.client.client import Client, EventBatch, LivePage, LogBatch
+from ffd.core.pages import DaemonPage
 from ffd.errors import FfdError, Refusal, Unavailable
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client, EventBatch, LivePage, LogBatch
-    from ffd.core.pages import DaemonPage
-    from ffd.protocol.shapes import Caller
+from ffd.protocol.shapes import Caller
 
 POLL_INTERVAL_S = 2.0  # interval between health checks
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0  # backoff range for reconnection attempts

@@ -1,14 +1,12 @@
 """Choose the `ffd` command that opens a shell for the selected workflow, task or item."""
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from ffd.client.client import Client
 from ffd.core.model import TERMINAL
 from ffd.display import refs
 from ffd.errors import Refusal
 from ffd.protocol.shapes import SHELL_LABEL
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 
 class ShellCommand(NamedTuple):

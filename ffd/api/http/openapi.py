@@ -6,18 +6,16 @@ A route's `newer` type is its response with `version=1`, and `document` means th
 import re
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from ffd import __version__
 from ffd.api.auth.authz import REQUIRED_PERMISSIONS
+from ffd.api.http.route import Route
 from ffd.api.http.schemas import Envelope
 from ffd.compiler.diagnostics import Fault
 from ffd.protocol.problem import Problem
-
-if TYPE_CHECKING:
-    from ffd.api.http.route import Route
 
 REF = "#/components/schemas/{name}"
 DESCRIPTION = """\

@@ -1,18 +1,14 @@
 """The part of `ffd doctor` that lists the problems of a running daemon's nodes."""
 
-from typing import TYPE_CHECKING
-
 from ffd.cli.capacity.pending_gpus import read_overview
 from ffd.cli.lifecycle import embedded
 from ffd.cli.session import Session, run_async
+from ffd.core.overview_pages import OverviewPage
+from ffd.core.pages import NodePage
 from ffd.core.text import counted
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
 from ffd.portable.contexts import Config
-
-if TYPE_CHECKING:
-    from ffd.core.overview_pages import OverviewPage
-    from ffd.core.pages import NodePage
 
 
 def check_nodes(session: Session, config: Config) -> list[Finding]:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import click
+import msgspec
+from msgspec.structs import replace
 
 from ffd import __version__
 from ffd.cli import exit_codes, output
@@ -70,8 +72,6 @@ def lint(files: tuple[str, ...], form: str) -> int:
 
 def _with_syntax_errors(compiled: Compiled) -> Compiled:
     """Add the syntax errors of the `run` scripts, as a submission does. The compiler itself starts no process."""
-    from msgspec.structs import replace
-
     from ffd.compiler.diagnostics import task_mistake
     from ffd.core.roles import all_role_tasks
     from ffd.portable.mistakes import CertainMistake
@@ -196,8 +196,6 @@ def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> i
     Text output omits fields that have their default value. Use -o json or -o yaml to include them. Pass - as FILE to
     read from stdin.
     """
-    import msgspec
-
     from ffd.cli.authoring import fit_check
     from ffd.compiler import summary
 

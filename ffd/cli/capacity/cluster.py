@@ -13,6 +13,7 @@ from ffd.cli.capacity.node_failures import print_failures
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session, read_labels, shared_options
 from ffd.cli.times import TimeType, local_time
+from ffd.core.pages import MIN_IDLE_MS
 from ffd.core.text import blockers_text, counted
 from ffd.display import formatting, terminal
 from ffd.display.budgets import awaited_after_drain
@@ -344,7 +345,6 @@ def gpus(session: Session, form: str, idle: bool = False, min_idle_ms: int | Non
     """
     if idle:
         from ffd.cli.capacity.idle_gpus import print_idle
-        from ffd.core.pages import MIN_IDLE_MS
 
         at_least_ms = MIN_IDLE_MS if min_idle_ms is None else min_idle_ms
         project = session.flags.get("project", "")

@@ -2,15 +2,12 @@
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.core.page_types.usage_parts import UsagePart, listed_parts
+from ffd.core.pages import ClusterUsage
 from ffd.display import terminal
-
-if TYPE_CHECKING:
-    from ffd.core.pages import ClusterUsage
 
 
 def cluster_usage_table(by_title: Mapping[str, ClusterUsage]) -> str:

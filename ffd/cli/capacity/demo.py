@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
 from ffd.cli.session import Session, run_async
 from ffd.cli.viewing.tui import tui
@@ -97,8 +98,6 @@ async def _serve(directory: Path, options: DemoOptions) -> None:
 
 def _run_dashboard(ctx: click.Context, directory: Path, options: DemoOptions) -> None:
     """Open the dashboard and run the simulated cluster in a subprocess, so that neither blocks the other."""
-    import msgspec
-
     address = state_address(str(directory))
     intro = INTRO.format(nodes=options.nodes_count, speed=options.speed)
     terminal.say(f"{intro}\n  export FFD_ADDRESS={address}\n{EXAMPLE_COMMANDS}\nStarting ...")

@@ -1,15 +1,11 @@
 """The output of `ffd gpus --idle`."""
 
-from typing import TYPE_CHECKING
-
 from ffd.cli import output
 from ffd.cli.output import Column
+from ffd.core.pages import IdleReplica, IdleReport
 from ffd.core.text import counted
 from ffd.display import formatting, terminal
 from ffd.display.user_label import user_label
-
-if TYPE_CHECKING:
-    from ffd.core.pages import IdleReplica, IdleReport
 
 
 def print_idle(report: IdleReport, min_idle_ms: int, form: str) -> None:

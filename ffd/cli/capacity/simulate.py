@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from ffd import __version__
 from ffd.cli import exit_codes
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.cli.settings_file import read_settings
@@ -246,7 +247,6 @@ def _node_failures(args: SimulateOptions) -> NodeFailures | None:
 
 
 def _snapshot(session: Session) -> Snapshot:
-    from ffd import __version__
     from ffd.simulate.live import snapshot_of
 
     head, rows = session.call(lambda client: client.snapshot())

@@ -1,15 +1,13 @@
 """Print simulation results as tables or JSON. The statistics are computed in `ffd.simulate.result`."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ffd.cli import output
 from ffd.cli.capacity.cluster_usage import cluster_usage_table
 from ffd.cli.output import Column
 from ffd.display import terminal
-
-if TYPE_CHECKING:
-    from ffd.simulate.result import Result, Share, SizeWaits
+from ffd.simulate.result import Result, Share, SizeWaits
 
 STARTS_SHOWN_COUNT = 20
 ALL = ""  # the tenant name used for the row of totals

@@ -4,7 +4,6 @@ import csv
 import io
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,12 +13,10 @@ from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.cli.times import TimeType, local_time
 from ffd.cli.viewing.compare import csv_text, spreadsheet_text
+from ffd.core.pages import UsagePage, UsageReport
 from ffd.display import terminal
 from ffd.display.time_split import failures_text
 from ffd.display.user_label import user_label
-
-if TYPE_CHECKING:
-    from ffd.core.pages import UsagePage, UsageReport
 
 MEASURES = {
     "gpu_hours": "GPU-HOURS",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 import click
+from msgspec.structs import replace
 
 from ffd.cli import exit_codes, hints, output
 from ffd.cli.debugging.shell_session import ShellSession
@@ -21,8 +22,10 @@ from ffd.cli.running.submit import report_snapshot
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.cli.source import parse_params
 from ffd.cli.task_options import given_options, task_fields, task_options
+from ffd.core.model import TERMINAL
 from ffd.display import terminal
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.protocol.shapes import PENDING_CODE, SHELL_LABEL, Submission
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -148,9 +151,6 @@ async def use_shell(opened: ShellSession, handle: str, detach: bool) -> int:
 
 async def _unfinished_shell(client: Client, target: Target, given: dict[str, Any]) -> WorkflowPage | None:
     """Return the workflow that `target` names if it is a shell that can be entered."""
-    from ffd.core.model import TERMINAL
-    from ffd.protocol.shapes import SHELL_LABEL
-
     page = await client.get(target.workflow)
     if SHELL_LABEL not in page.labels:
         return None
@@ -218,12 +218,9 @@ async def _submit(
 
 async def _prepare(client: Client, session: Session, target: Target | None, given: dict[str, Any]) -> Submission:
     """Describe the shell, and upload its code if it has the code of the current project."""
-    from msgspec.structs import replace
-
     from ffd.cli.debugging.shell_project import describe_project
     from ffd.client.code_client import attach_snapshot
     from ffd.client.shell_client import submit_shell
-    from ffd.protocol.shapes import PENDING_CODE, Submission
 
     idle = given.get("idle", DEFAULT_IDLE)
     document: dict[str, Any] = {"defaults": {}}

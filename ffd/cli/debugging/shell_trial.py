@@ -11,7 +11,6 @@ import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 import anyio
 import click
@@ -19,17 +18,15 @@ import click
 from ffd.cli import exit_codes, hints
 from ffd.cli.debugging.exec import STOP_SIGNALS, may_read_input, run_command
 from ffd.cli.debugging.shell_session import POLL_S, TASK, ShellSession
+from ffd.cli.session import Session
+from ffd.client.client import Client
 from ffd.core.model import TERMINAL
 from ffd.display import formatting, terminal
 from ffd.errors import FfdError, Refusal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
+from ffd.protocol.shapes import SubmitResult
 from ffd.protocol.trial import SharedPlaces, trial_argv
 from ffd.runner.shell import COMMAND
-
-if TYPE_CHECKING:
-    from ffd.cli.session import Session
-    from ffd.client.client import Client
-    from ffd.protocol.shapes import SubmitResult
 
 END_WAIT_S = 10.0  # how long to wait for the cancelled shell to end
 READY_TRIES_COUNT = 80

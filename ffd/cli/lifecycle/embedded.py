@@ -12,9 +12,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from ffd.cli import hints
 from ffd.cli.lifecycle import runtime_choice
 from ffd.cli.settings_file import with_personal_defaults
+from ffd.core.pages import SAVED_STATE
 from ffd.display import formatting, terminal
 from ffd.portable.contexts import BUILT_IN, Config, Value, state_address
 from ffd.portable.local_daemon import SOCKET_PATH_BYTES
@@ -73,8 +76,6 @@ def own_settings(
     On Slurm, the `[slurm]` and `[local]` tables are added. They come from FFD_CONFIG if that file configures Slurm, and
     otherwise from the settings that the last daemon saved. `is_saved` selects the saved settings in either case.
     """
-    from msgspec.structs import replace
-
     settings = with_personal_defaults(_minimal_settings(state_dir, sockets_of(state_dir, address), pretend))
     if runtime == runtime_choice.SLURM:
         settings = runtime_choice.with_slurm(settings, is_saved)
@@ -90,7 +91,6 @@ async def serve_saved_state(config: Config, *, is_for_viewer: bool = False) -> A
     `is_for_viewer` is for a dashboard, which starts no daemon. The server's status then says that it is read-only.
     """
     from ffd.cli.saved_files import SavedFiles
-    from ffd.core.pages import SAVED_STATE
     from ffd.daemon.bootstrap import reading
     from ffd.plugins.support.runtime_history import read_periods
 

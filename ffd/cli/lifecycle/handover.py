@@ -20,7 +20,7 @@ from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -29,20 +29,18 @@ from ffd.core.commands import AnyCommand, Resume, Suspend
 from ffd.core.model import TERMINAL
 from ffd.core.packed_env import program_variables
 from ffd.core.roles import all_role_tasks
+from ffd.core.spec import Task
+from ffd.core.state.apply import State
 from ffd.core.text import some
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.daemon import bootstrap
+from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.execution.variable_checksums import Checksums
 from ffd.errors import Refusal
 from ffd.host.atomic_file import replace_file
 from ffd.host.config.settings import Settings, build
 from ffd.host.variables import BASIC_VARIABLES, GPU_LIST, inheritable
 from ffd.portable.buckets import BUCKET_SCHEMES
-
-if TYPE_CHECKING:
-    from ffd.core.spec import Task
-    from ffd.core.state.apply import State
-    from ffd.core.workflow.live import LiveWorkflow
-    from ffd.daemon.dependencies import Dependencies
 
 RECORD_FILE = "lasting.json"
 GPU_ORDER = "CUDA_DEVICE_ORDER"

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING
 
 import anyio
 
@@ -12,9 +11,7 @@ from ffd.cli.lifecycle.transition import POLL_S, TransitionLock
 from ffd.daemon import bootstrap
 from ffd.display import terminal
 from ffd.errors import FfdError
-
-if TYPE_CHECKING:
-    from ffd.host.config.settings import Settings
+from ffd.host.config.settings import Settings
 
 GIVE_WAY_S = 60.0
 OnReady = Callable[[str], None]  # receives the daemon's address

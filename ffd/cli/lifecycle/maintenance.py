@@ -9,25 +9,22 @@ import signal
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import anyio
 import click
 
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.lifecycle.transition import POLL_S, TransitionLock
+from ffd.cli.session import Session
+from ffd.core.model import AttemptId
 from ffd.daemon import bootstrap
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.loaded_term import LoadedTerm
 from ffd.daemon.queries.unfinished_work import is_interrupted, started_in_place
 from ffd.daemon.running_term import require_running
 from ffd.daemon.write_path import recovery
 from ffd.display import terminal
 from ffd.errors import PluginError, Unavailable
-
-if TYPE_CHECKING:
-    from ffd.cli.session import Session
-    from ffd.core.model import AttemptId
-    from ffd.daemon.dependencies import Dependencies
-    from ffd.daemon.loaded_term import LoadedTerm
 
 REPORT_S = 10.0  # how long the runtime gets to report the attempts that ended without a daemon
 STOP_S = 40.0  # covers the default grace period; a task that takes longer stops without a daemon

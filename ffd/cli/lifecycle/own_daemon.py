@@ -2,15 +2,12 @@
 
 import os
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 import anyio
 
 from ffd.cli.lifecycle import embedded, runtime_choice, spawn
 from ffd.display import formatting, terminal
-
-if TYPE_CHECKING:
-    from ffd.portable.contexts import Config
+from ffd.portable.contexts import Config
 
 # The client's imports, which are also most of the daemon's. Loading them before a fork saves one process the work.
 CLIENT_MODULES = ("ffd.client.client", "ffd.host.variables", "google.protobuf.descriptor_pb2")

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
+from msgspec.structs import replace
 
 from ffd.cli.settings_file import read_settings
 from ffd.display import terminal
@@ -59,8 +61,6 @@ def with_slurm(settings: Settings, is_saved: bool = False) -> Settings:
     The tables are those in FFD_CONFIG if it has `[slurm]` or selects Slurm, and otherwise those of the last daemon.
     With `is_saved`, FFD_CONFIG is not read.
     """
-    from msgspec.structs import replace
-
     source = None if is_saved else _configured()
     if source is None or not (SLURM in source.plugins or source.daemon.runtime == SLURM):
         source = _saved(settings.daemon.state_dir) or source or settings
@@ -70,8 +70,6 @@ def with_slurm(settings: Settings, is_saved: bool = False) -> Settings:
 
 def has_other_settings() -> bool:
     """Return whether FFD_CONFIG sets anything that `with_slurm` leaves out."""
-    from msgspec.structs import replace
-
     from ffd.host.config import settings
 
     if (source := _configured()) is None:
@@ -82,8 +80,6 @@ def has_other_settings() -> bool:
 
 
 def _saved(state_dir: str) -> Settings | None:
-    import msgspec
-
     from ffd.host.config import settings
 
     path = Path(state_dir, contexts.SLURM_SETTINGS_FILE)

@@ -4,16 +4,13 @@ import os
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import TYPE_CHECKING
 
 import anyio
+from anyio.abc import TaskStatus
 
 from ffd.cli.lifecycle import embedded
 from ffd.plugins.support.concurrency import unwrapped_task_group
 from ffd.portable.contexts import Config, Value
-
-if TYPE_CHECKING:
-    from anyio.abc import TaskStatus
 
 POLL_S = 0.5
 

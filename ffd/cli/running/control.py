@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
 from ffd.cli import exit_codes, hints, output, refs
 from ffd.cli.running.closing_warnings import ended_tasks, run_warnings
@@ -424,7 +425,6 @@ async def _wait_for_each(
     With `awaited`, give up on a workflow that can start only after a retry of another.
     """
     import anyio
-    from msgspec.structs import replace
 
     code = exit_codes.OK
     ended = []

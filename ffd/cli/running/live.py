@@ -12,6 +12,7 @@ display, and fetches what events lack: reasons for waiting, training steps and t
 import sys
 from typing import TYPE_CHECKING
 
+import anyio
 from rich.console import Console
 from rich.live import Live as RichLive
 from rich.text import Text
@@ -81,8 +82,6 @@ class Live:
         self.live.start(refresh=True)
 
     async def keep_fresh(self, client: Client) -> None:
-        import anyio
-
         redraw_count = 0
         asked: list[str] = []  # the tasks whose reasons were fetched last
         while True:

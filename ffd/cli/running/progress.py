@@ -9,6 +9,7 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol, cast
 
+import anyio
 import click
 
 from ffd.cli import output
@@ -130,15 +131,11 @@ class Plain(Quiet):
         terminal.say("\n".join(lines))
 
     async def keep_fresh(self, client: Client) -> None:
-        import anyio
-
         async with anyio.create_task_group() as group:
             group.start_soon(self._report_launches, client)
             group.start_soon(self._report_pending, client)
 
     async def _report_launches(self, client: Client) -> None:
-        import anyio
-
         previous: dict[str, str] = {}
         while True:
             await anyio.sleep(LAUNCH_POLL_SECONDS)
@@ -149,8 +146,6 @@ class Plain(Quiet):
             previous = current
 
     async def _report_pending(self, client: Client) -> None:
-        import anyio
-
         previous_reasons: dict[str, str] = {}
         while True:
             before = self.event_count
@@ -165,8 +160,6 @@ class Plain(Quiet):
 
 async def _report_full_storage(client: Client) -> None:
     """Print once per outage that the daemon's storage is full. It cannot store an event that would say so."""
-    import anyio
-
     previous: list[str] = []
     while True:
         await anyio.sleep(STORAGE_POLL_SECONDS)
@@ -251,8 +244,6 @@ class Follower:
         return f"{handle} continues without this command; follow it with `ffd wait {handle}` or `ffd logs -f {handle}`"
 
     async def _display(self, client: Client, interrupts: Interrupts | None) -> WorkflowPage | None:
-        import anyio
-
         if self.board is None:
             await self._begin(client)
         assert self.board is not None

@@ -6,6 +6,7 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 from ffd.cli.source import Source
+from ffd.core.packed_env import python_lock, python_request
 from ffd.errors import FfdError
 
 if TYPE_CHECKING:
@@ -42,7 +43,6 @@ async def python_warnings(client: Client, source: Source, ref: str) -> tuple[str
 
 def _uses_default_python(task: dict[str, Any], programs: set[str]) -> bool:
     """Return whether a compiled task runs Python, or one of the environment's `programs`, from the daemon's PATH."""
-    from ffd.core.packed_env import python_lock, python_request
     from ffd.portable.command_words import WORD
 
     if task["kind"] == "sbatch":  # It gets its submitter's variables under every daemon.

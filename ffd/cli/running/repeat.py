@@ -10,12 +10,13 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
+from msgspec.structs import replace
 
 from ffd.cli import output, refs
 from ffd.cli.running.keys import take_keys
 from ffd.cli.running.one_line.options import AFTER_DASHES, parse_job
 from ffd.cli.running.restored_files import editable_source
-from ffd.cli.source import Source
+from ffd.cli.source import Source, read_source
 from ffd.cli.task_options import given_options, option_group
 from ffd.display import terminal
 from ffd.errors import Refusal
@@ -177,9 +178,6 @@ async def _with_new_code(
 
 def _ignored_edits(files: RunSource, filename: str) -> str:
     """Return a warning if the directory may define another workflow than the stored one, or else ""."""
-    from msgspec.structs import replace
-
-    from ffd.cli.source import read_source
     from ffd.compiler.source.used_documents import used_documents
 
     if files.is_python:

@@ -1,5 +1,6 @@
 """The `ffd restart` command, which restarts a running task on its nodes and from its checkpoints."""
 
+import asyncio
 from typing import TYPE_CHECKING
 
 import click
@@ -96,8 +97,6 @@ def restart(
 
 async def _wait_until_paused(client: Client, done: Restarted, ref: str) -> list[str]:
     """Wait until the task no longer writes checkpoints, so that they are safe to edit. Return the lines to print."""
-    import asyncio  # slow import
-
     terminal.say(f"waiting for {ref} to stop")
     while True:
         pages = [page async for page in client.all_tasks(str(done.workflow)) if done.task in ("", page.name)]

@@ -6,14 +6,12 @@ The names come from whoever submitted the run, so nothing is written outside the
 import os
 import posixpath
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ffd.cli.source import COMMAND_SOURCE
 from ffd.portable.subworkflow_files import ENDINGS
 from ffd.portable.user_files import has_content
-
-if TYPE_CHECKING:
-    from ffd.protocol.shapes import RunSource
+from ffd.protocol.shapes import RunSource
 
 
 class WorkflowFiles(NamedTuple):

@@ -17,6 +17,8 @@ from ffd.core.text import duration_text
 from ffd.display import terminal
 from ffd.display.user_label import user_label
 from ffd.errors import Refusal
+from ffd.protocol.schedule_shapes import Timetable
+from ffd.protocol.shapes import Submission
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -106,8 +108,7 @@ def set_(
     With --on, a success starts nothing if its run is deleted first, or if an input's artifact or tag is missing.
     """
     from ffd.cli.running.local_inputs import with_local_inputs
-    from ffd.client.client import Submission, with_snapshot
-    from ffd.protocol.schedule_shapes import Timetable
+    from ffd.client.client import with_snapshot
 
     if not cron and not on:
         raise click.UsageError('say when to run, with --cron "30 2 * * *", --cron never or --on WORKFLOW')
@@ -272,7 +273,6 @@ async def _with_uploaded_inputs(
         return typed, texts
 
     from ffd.cli.running.local_inputs import upload_parameter_files
-    from ffd.protocol.shapes import Submission
 
     stored = (await client.schedule(name, page.project, source=True)).source
     assert stored is not None

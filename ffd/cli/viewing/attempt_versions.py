@@ -2,13 +2,10 @@
 
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING
 
 from ffd.cli import output
+from ffd.core.pages import ItemPage
 from ffd.display import details
-
-if TYPE_CHECKING:
-    from ffd.core.pages import ItemPage
 
 DIGEST_CHARS = 12
 

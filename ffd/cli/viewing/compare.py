@@ -5,15 +5,13 @@ import io
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ffd.cli import output
 from ffd.cli.output import Column
+from ffd.core.pages import WorkflowPage
 from ffd.display import formatting, terminal
 from ffd.protocol.ranking.run_order import mean_mark, table_outputs, unranked_text, value_of
-
-if TYPE_CHECKING:
-    from ffd.core.pages import WorkflowPage
 
 CELL_COLUMNS = 24  # longer values are truncated, except with `-o wide`
 FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")

@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
+from msgspec.structs import replace
 
 from ffd.cli import refs
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
@@ -236,8 +237,6 @@ async def _use_size_of_attempt(query: Query, tasks: dict[str, TaskPage]) -> None
     Log lines show their rank only if the task has several replicas. Without this update, an old attempt's lines would
     lose their ranks once the task has shrunk to one replica.
     """
-    from msgspec.structs import replace
-
     page = tasks.get(query.target.task)
     if page is None or page.fanout or not 0 < query.attempt < page.attempt:
         return

@@ -6,7 +6,7 @@ from typing import Any
 
 from ffd.cli import output
 from ffd.cli.source import PYTHON_SOURCE
-from ffd.display import terminal
+from ffd.display import document, terminal
 from ffd.portable.subworkflow_files import as_text
 
 
@@ -40,8 +40,6 @@ def print_source(files: Any, form: str, name: str) -> None:
 
 def _graph_as_yaml(source: bytes) -> bytes:
     """Convert a stored graph to YAML. Return nothing if it is not JSON, because a client can send any file name."""
-    from ffd.display import document  # slow import
-
     try:
         return document.to_yaml(json.loads(source)).encode()
     except ValueError:

@@ -2,15 +2,12 @@
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ffd.cli.output import Column, table
+from ffd.core.pages import AttemptPage, ItemPage, TaskPage, UsePage, UseValues
 from ffd.core.text import counted
 from ffd.display import terminal
 from ffd.display.measured_use import CPU, GPU, MISSING, RESOURCES, Resource, percent, requested, use_rows
-
-if TYPE_CHECKING:
-    from ffd.core.pages import AttemptPage, ItemPage, TaskPage, UsePage, UseValues
 
 REPLICAS_SHOWN = 16
 EXPECTED_AFTER_MS = 15_000  # a shorter attempt can end before its first sample

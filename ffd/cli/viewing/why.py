@@ -6,18 +6,15 @@ answer is built in `ffd.views.explain`.
 
 import sys
 import textwrap
-from typing import TYPE_CHECKING
 
 import click
 
 from ffd.cli import hints, output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.core.pages import Explain
 from ffd.display import explanation, terminal
 from ffd.display.log_excerpt import excerpt_lines
-
-if TYPE_CHECKING:
-    from ffd.core.pages import Explain
 
 
 @click.command(cls=ClientCommand)

@@ -8,17 +8,15 @@ Runs from before a restore keep their directories. The database may be a copy, w
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ffd.core.model import Listing
 from ffd.core.text import counted
+from ffd.daemon.backend.engine import DaemonEngine
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.loaded_term import LoadedTerm
 from ffd.errors import FfdError, Refusal
 from ffd.host.config.settings import Settings
-
-if TYPE_CHECKING:
-    from ffd.daemon.backend.engine import DaemonEngine
 
 PREFIX = "retention/claims/"
 POLL_MS = 2_000

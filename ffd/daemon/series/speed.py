@@ -30,6 +30,7 @@ from ffd.core.model import AttemptId
 from ffd.core.pages import ItemPage
 from ffd.core.reports import AttentionChecked
 from ffd.core.row_parts.item_progress import Attention
+from ffd.core.scheduler.pending_item import label
 from ffd.core.state.apply import State
 from ffd.core.text import some, step_time_text
 from ffd.daemon.dependencies import Dependencies
@@ -41,6 +42,7 @@ from ffd.daemon.series.curves import Curve
 from ffd.daemon.write_path.inbox import Inbox
 from ffd.errors import FfdError
 from ffd.views.attempts import Histories
+from ffd.views.explain.sentences import shell_ref
 
 KIND = "slow_restart"
 SLOWER_FACTOR = 1.2
@@ -185,9 +187,6 @@ class SpeedMonitor:
         return not history.is_same_work(attempt.item, warning.earlier_attempt, attempt.attempt)
 
     async def _warn(self, attempt: AttemptId, restart: _Restart, compared: Comparison) -> None:
-        from ffd.core.scheduler.pending_item import label
-        from ffd.views.explain.sentences import shell_ref  # see slow_imports
-
         history = await self._history(attempt)
         live = self._state.workflows.get(attempt.workflow)
         if live is None or not history.is_same_work(attempt.item, restart.earlier_attempt, attempt.attempt):

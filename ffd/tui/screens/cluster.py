@@ -1,12 +1,13 @@
 """Screens for nodes, GPUs, the queue, fair shares, quotas and the daemon's status."""
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rich.text import Text
 from textual.binding import Binding
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.core.pages import DaemonPage, HoldPage, NodeDetail, NodePage, QuotaPage, WorkflowPage
 from ffd.display import formatting, refs, terminal
 from ffd.display.budgets import budget_status
@@ -23,9 +24,6 @@ from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.panel import border_title
 from ffd.tui.widgets.table import Column
 from ffd.views.quota_amounts import amount_text
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 MAX_FAILED_RUNS = 50  # If a node has a streak, its screen searches this many failed runs for those that failed on it.
 VICTIM_COLUMNS = (

@@ -1,17 +1,14 @@
 """The dashboard's equivalent of `ffd diff`."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from rich.text import Text
 
+from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.display.run_diff import diff_text
 from ffd.protocol.diff_shapes import RunDiff
 from ffd.tui.screens.report import Report
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 
 class Compare(Report):

@@ -3,20 +3,18 @@
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rich.text import Text
 
+from ffd.client.client import Client
 from ffd.core.model import TERMINAL
+from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.display import details, formatting, refs, terminal
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.tracker_links import TrackerLinks, find_links
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.table import Column
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
-    from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 
 LINKS_INTERVAL_S = 30.0  # between searches of the logs
 ATTEMPTS = (

@@ -2,10 +2,11 @@
 
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from textual.binding import Binding
 
+from ffd.client.client import Client
 from ffd.core.pages import ItemPage
 from ffd.display import formatting, refs, terminal
 from ffd.errors import FfdError
@@ -15,9 +16,6 @@ from ffd.tui.screens.live_list import LiveList, Rows
 from ffd.tui.screens.overview_tables import FedRows
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.table import Column
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 MAX_TASKS = 50
 MAX_ITEMS = 200  # of each task

@@ -6,10 +6,11 @@ search reads all logs of `asked` in a second stream (see `log_search`).
 
 import asyncio
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
 
 from textual.binding import Binding
 
+from ffd.client.client import Client, LogLines
+from ffd.core.pages import TaskPage
 from ffd.display import refs
 from ffd.errors import FfdError
 from ffd.protocol.gang_roles import lead_ranks, role_suffix
@@ -19,10 +20,6 @@ from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.pager import Pager
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import LineAssembler
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client, LogLines
-    from ffd.core.pages import TaskPage
 
 TAIL_BYTES = 64 << 10  # size of the tail initially shown from each log
 MAX_TASKS = 1_000  # maximum number of tasks fetched to build line prefixes

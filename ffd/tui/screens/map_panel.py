@@ -2,8 +2,9 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ffd.core.overview_pages import MapNode, PlacementPage, RackPage
 from ffd.core.pages import GpuPhases, WorkflowPage
@@ -13,14 +14,10 @@ from ffd.errors import FfdError
 from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.overview_tables import amount
+from ffd.tui.tenant_styles import TenantStyles
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.panel import Panel
 from ffd.tui.widgets.rack_map import BROKEN, CORDONED, FREE, HELD, HIGHLIGHTED, RackMap
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ffd.tui.tenant_styles import TenantStyles
 
 HIGHLIGHT_DELAY_S = 0.05  # the daemon is not asked about rows that the cursor only passes
 

@@ -7,7 +7,7 @@ import asyncio
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from rich.segment import Segment
 from rich.style import Style
@@ -15,6 +15,7 @@ from textual.binding import Binding
 from textual.strip import Strip
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.core.metric_names import distinct_curves, distinct_metrics
 from ffd.core.model import TERMINAL
 from ffd.display import plot, refs
@@ -23,9 +24,6 @@ from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.lines import Lines
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 POLL_INTERVAL_S = 2.0
 ENDED_INTERVAL_S = 15.0  # once all the runs have ended, since a retry can start them again

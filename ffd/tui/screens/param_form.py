@@ -6,12 +6,13 @@
 import os
 import shlex
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from rich.text import Text
 from textual.binding import Binding
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.client.cluster_client import new_key
 from ffd.core.pages import WorkflowPage
 from ffd.display import terminal
@@ -27,9 +28,6 @@ from ffd.tui.screens.overview_tables import FedRows
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.question import Notice, Question
 from ffd.tui.widgets.table import Column
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 TYPE_NAMES = {bool: "bool", int: "number", float: "number", list: "list", dict: "map", str: "string"}
 

@@ -2,20 +2,18 @@
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rich.text import Text
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.display import terminal
 from ffd.errors import FfdError
 from ffd.tui import state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.widgets.prose import Hanging, Prose
 from ffd.tui.widgets.table import GAP, Column, pad_to_width
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 POLL_INTERVAL_S = 5.0
 ENDED_INTERVAL_S = 15.0

@@ -6,12 +6,13 @@ The overview passes the run to `Preview.select`, which then calls the panel's `l
 import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from rich.segment import Segment
 from textual.strip import Strip
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.core.metric_names import output_name
 from ffd.core.overview_pages import RunPage
 from ffd.display import plot, terminal
@@ -26,9 +27,6 @@ from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.lines import Lines
 from ffd.tui.widgets.log import as_text
 from ffd.tui.widgets.panel import Panel
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 SELECTION_DELAY_S = 0.1  # the daemon is not asked about rows that the cursor only passes
 TAIL_BYTES = 16 << 10

@@ -1,10 +1,10 @@
 """The list of schedules, with keys to pause, resume and run them."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from textual.binding import Binding
 
+from ffd.client.client import Client
 from ffd.display import terminal
 from ffd.display.user_label import user_label
 from ffd.errors import FfdError
@@ -17,9 +17,6 @@ from ffd.tui.screens.overview_tables import FedRows
 from ffd.tui.screens.param_form import ScheduledRun
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.table import Column
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 POLL_INTERVAL_S = 10.0
 

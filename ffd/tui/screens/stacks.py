@@ -1,20 +1,17 @@
 """The dashboard's equivalent of `ffd stack`."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from rich.text import Text
 from textual.binding import Binding
 
+from ffd.client.client import Client
 from ffd.display import formatting, refs
 from ffd.errors import FfdError
+from ffd.protocol.stack_shapes import StackReport
 from ffd.protocol.stack_text import format_report
 from ffd.tui import state_styles
 from ffd.tui.screens.report import Report
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
-    from ffd.protocol.stack_shapes import StackReport
 
 
 class Stacks(Report):

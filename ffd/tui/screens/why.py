@@ -2,11 +2,11 @@
 
 import time
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from rich.text import Text
 from textual.binding import Binding
 
+from ffd.client.client import Client
 from ffd.core.model import TERMINAL
 from ffd.core.pages import Explain
 from ffd.display import explanation, formatting, refs
@@ -15,9 +15,6 @@ from ffd.tui import state_styles
 from ffd.tui.actions import Remedy, remedies
 from ffd.tui.screens.report import Report, table, title
 from ffd.tui.widgets.table import Column
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 CHECKS = (
     Column("CHECK", lambda check, now: check.name, 12, 16),

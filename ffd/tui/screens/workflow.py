@@ -2,12 +2,13 @@
 
 from collections.abc import Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from rich.text import Text
 from textual.binding import Binding
 from textual.content import Content
 
+from ffd.client.client import Client
 from ffd.core.model import TERMINAL
 from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.display import details, document, formatting, terminal
@@ -24,9 +25,6 @@ from ffd.tui.screens.report import Report, facts
 from ffd.tui.widgets import graph, timeline
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.log import Entry
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 MAX_GRAPH_TASKS = 1_000  # maximum number of tasks in a graph or timeline
 OUTPUT_CHARS = 2_000  # display limit per output, because a large fan-out produces long lists

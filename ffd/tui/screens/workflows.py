@@ -7,11 +7,12 @@ filter (see `bulk`). `runs.RunHistory` fetches the rows.
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from textual.binding import Binding
 from textual.widget import Widget
 
+from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.display import formatting
 from ffd.display.refs import Target
@@ -27,9 +28,6 @@ from ffd.tui.screens.workflow import OpenedRun
 from ffd.tui.widgets.bars import Part
 from ffd.tui.widgets.prose import Prose
 from ffd.tui.widgets.question import Question
-
-if TYPE_CHECKING:
-    from ffd.client.client import Client
 
 SERVER_FILTER_KEYS = ("state", "name", "by", "project")  # filter keys that the daemon evaluates, e.g. state=failed
 

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from ffd.plugins.ports import TASK_AUDIENCE, Permission
+from ffd.portable.oauth import is_secure
 
 ClaimValue = str | int | bool
 Conditions = dict[str, ClaimValue | tuple[ClaimValue, ...]]  # claim -> the required value, or a list of alternatives
@@ -64,8 +65,6 @@ class Issuer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return (self.audience,) if isinstance(self.audience, str) else self.audience
 
     def __post_init__(self) -> None:
-        from ffd.portable.oauth import is_secure
-
         if self.groups_max_age_ms == _OMITTED:
             msgspec.structs.force_setattr(self, "groups_max_age_ms", GROUPS_MAX_AGE_MS if self.client_id else 0)
         if not is_secure(self.issuer) or "?" in self.issuer or "#" in self.issuer:

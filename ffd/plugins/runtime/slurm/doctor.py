@@ -6,7 +6,7 @@ import shutil
 import socket
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import anyio
 from msgspec.structs import replace
@@ -18,10 +18,8 @@ from ffd.core.text import counted, duration_text, some
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding, StoreIdentity
 from ffd.plugins.runtime.slurm.pools import Pool
+from ffd.plugins.runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins.runtime.slurm.settings import SlurmSettings
-
-if TYPE_CHECKING:
-    from ffd.plugins.runtime.slurm.runtime import SlurmRuntime
 
 PROGRAMS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol")
 WAIT_S = 90.0
