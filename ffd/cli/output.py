@@ -17,20 +17,16 @@ from ffd.display.document import to_yaml
 from ffd.portable.subworkflow_files import as_text
 
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
-OBJECT_FORMATS = ("text", "json", "jsonl", "yaml", "name")
 
-output_option = click.option(
-    "-o", "--output", "form", type=click.Choice(FORMATS), default="table", show_default=True, help="Output format."
-)
-object_option = click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(OBJECT_FORMATS),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+
+def format_option[F: Callable[..., Any]](*formats: str, help: str = "Output format.") -> Callable[[F], F]:
+    """Create the `-o` option, which sets the parameter `form`. The first format is the default."""
+    choices = click.Choice(formats)
+    return click.option("-o", "--output", "form", type=choices, default=formats[0], show_default=True, help=help)
+
+
+output_option = format_option(*FORMATS)
+object_option = format_option("text", "json", "jsonl", "yaml", "name")
 
 
 class Column(NamedTuple):

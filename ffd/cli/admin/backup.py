@@ -26,10 +26,7 @@ config_option = click.option(
 )
 state_option = click.option("--state", metavar="DIR", help="The daemon's state directory.")
 name_option = click.option("--name", metavar="NAME", default="", help="The backup to use, instead of the newest one.")
-form_option = click.option(
-    "-o", "--output", "form", type=click.Choice(("text", "json")), default="text", show_default=True,
-    help="Output format.",
-)  # fmt: skip
+form_option = output.format_option("text", "json")
 
 
 @click.group()

@@ -27,15 +27,7 @@ if TYPE_CHECKING:
     default=None,
     help="Whether to check the blob store too. By default, it is checked unless DIR holds only a copy of ffd.db.",
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "json")),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("text", "json")
 @pass_session
 def fsck(
     session: Session,

@@ -41,15 +41,7 @@ def _compile(source: Source, params: dict[str, str] | None = None) -> Compiled:
 
 @click.command()
 @FILES
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "json", "sarif")),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("text", "json", "sarif")
 def lint(files: tuple[str, ...], form: str) -> int:
     """Check workflow files for errors.
 
@@ -176,15 +168,7 @@ def graph(file: str) -> int:
 @click.option(
     "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a workflow parameter. Can be repeated."
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "json", "yaml")),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("text", "json", "yaml")
 @pass_session
 def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> int:
     """Show a resolved workflow file and its resource needs.

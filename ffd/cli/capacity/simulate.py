@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd import __version__
-from ffd.cli import exit_codes
+from ffd.cli import exit_codes, output
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.cli.settings_file import read_settings
 from ffd.cli.source import Source, parse_params, read_source, render_diagnostics
@@ -126,15 +126,7 @@ POLICIES = option_group(
 @_FAILURES
 @POLICIES
 @click.option("--html", metavar="FILE", default=None, help="Also write an HTML report with plots to this file.")
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("table", "json")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("table", "json")
 @pass_session
 def simulate(session: Session, /, html: str | None, form: str, **options: Any) -> int:
     """Simulate a workload to plan capacity and scheduling policy.

@@ -55,15 +55,7 @@ _MEASURED_FIELDS = ("busy_gpu_hours", "idle_gpu_hours", *(name for pair in _COMP
     show_default=True,
     help="Group by project, user or model. Separate several with commas. With run, list the 50 most expensive runs.",
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("table", "wide", "json", "csv")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("table", "wide", "json", "csv")
 @pass_session
 def usage(session: Session, since_at_ms: int, by: str, form: str, until_at_ms: int | None = None) -> None:
     """Report the GPU-hours that were allocated, lost and waited for, how busy they were, and the failures by cause.

@@ -24,13 +24,9 @@ if TYPE_CHECKING:
 START = "0.0"  # the beginning of the event log
 MARK_CHARS = 1_000  # far more than an event ID
 POSITION_PATTERN = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")  # an event ID or a commit number
-FORMATS = click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "jsonl")),
-    default="text",
-    show_default=True,
+FORMATS = output.format_option(
+    "text",
+    "jsonl",
     help="Output format. jsonl prints ffd's internal events; use `ffd events --export` for a stable format.",
 )
 

@@ -208,15 +208,7 @@ async def _only_fanout_task(client: Client, workflow: str) -> str:
     help="Sort by the named fan-out variable, output or metric. Also accepts state, took (run time) and item (index).",
 )
 @click.option("--desc", "descending", is_flag=True, help="Sort in descending order.")
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice((*output.FORMATS, "csv")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option(*output.FORMATS, "csv")
 @pass_session
 def items(session: Session, target: refs.Target, by: str, descending: bool, form: str) -> None:
     """List a task's instances (items) with their inputs, states and outputs.

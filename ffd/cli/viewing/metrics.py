@@ -55,15 +55,7 @@ NO_USE = "no use was measured; that takes about 10 seconds of running"
     type=click.IntRange(8, 10**9),
     help="Downsample each series to this many points. By default, CSV and JSON have all.",
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("plot", "csv", "json")),
-    default="plot",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("plot", "csv", "json")
 @pass_session
 def metrics(
     session: Session,

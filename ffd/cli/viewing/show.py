@@ -273,15 +273,7 @@ def _empty_text(project: str, archived: bool, holds_gpus: bool) -> str:
     help=f"Sort up to {run_order.MAX_SORTED_RUNS:,} matching runs, archived ones too, by this output, best first.",
 )
 @click.option("--desc/--asc", "is_descending", default=None, help="Sort with the highest or the lowest value first.")
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice((*output.FORMATS, "csv")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option(*output.FORMATS, "csv")
 @pass_session
 def ls(
     session: Session,
