@@ -16,6 +16,7 @@ import pytest
 from ffd.core.storage_format import FORMAT
 from ffd.errors import PluginError, Unavailable, WrongSettings
 from ffd.plugins.ports import Lease, LeaseInfo
+from ffd.plugins.store.listings import SweepPolicy
 from ffd.plugins.store.sqlite import retention, schema
 from ffd.plugins.store.sqlite import store as sqlite
 from ffd.plugins.store.sqlite import writer as sqlite_writer
@@ -405,7 +406,7 @@ def test_next_sweep_finishes_an_interrupted_deletion(tmp_path: Path) -> None:
         async with await SqliteStore.open(tmp_path) as store:
             lease = await lead(store)
             await commit(store, lease, added("a"), accepted(1), progress(1, "t", range(9)), ended(1), accepted(2))
-            policy = retention.Policy(AT_MS + 1, 1, 1, 10)
+            policy = SweepPolicy(AT_MS + 1, 1, 1, 10)
             assert await store._write(retention.unlist, store._writer, policy) == [1]
         async with await SqliteStore.open(tmp_path) as store:
             assert (await store.read_workflow(1)).items == {}

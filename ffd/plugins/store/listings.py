@@ -4,9 +4,20 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Any
 
+import msgspec
+
 from ffd.core.model import Listing, Rows
 from ffd.plugins.ports import EncodedEntry, ListQuery, SmallWorkflows
 from ffd.plugins.store.history.name_indexes import equalities
+
+
+class SweepPolicy(msgspec.Struct, frozen=True):
+    """The retention policy for finished workflows, as passed to `Store.sweep`. A period of 0 keeps them forever."""
+
+    now_ms: int
+    success_ms: int
+    failure_ms: int
+    limit: int
 
 
 def listing_sql(listing: str, query: ListQuery) -> tuple[str, list[Any]]:

@@ -14,26 +14,17 @@ retry. The rows of an unlisted workflow are deleted without that lock, because n
 from collections.abc import Awaitable, Callable, Sequence
 
 import asyncpg
-import msgspec
 
 from ffd.core.model import Listing
 from ffd.errors import Unavailable
 from ffd.plugins.store import event_log
+from ffd.plugins.store.listings import SweepPolicy
 from ffd.plugins.store.postgres import schema
 from ffd.plugins.store.postgres.connections import Connection, ManagedConnection, transaction
 
 SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of milliseconds.
 SLICE_WORKFLOW_COUNT = 250  # Workflows whose rows are deleted together.
 LOCK = schema.SHORT_LOCK_TIMEOUT
-
-
-class Policy(msgspec.Struct, frozen=True):
-    """The retention policy for finished workflows, as passed to `Store.sweep`. A period of 0 keeps them forever."""
-
-    now_ms: int
-    success_ms: int
-    failure_ms: int
-    limit: int
 
 
 async def delete(
@@ -56,7 +47,7 @@ async def delete(
     return workflows
 
 
-async def unlist(db: Connection, policy: Policy) -> list[int]:
+async def unlist(db: Connection, policy: SweepPolicy) -> list[int]:
     """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     await db.execute(schema.FENCE)
     workflows = await find_expired(db, policy)
@@ -74,7 +65,7 @@ async def unlist_unchanged(db: Connection, listings: Sequence[Listing]) -> list[
     return workflows
 
 
-async def find_expired(db: Connection, policy: Policy) -> list[int]:
+async def find_expired(db: Connection, policy: SweepPolicy) -> list[int]:
     """Return the IDs of up to `policy.limit` expired workflows, earliest expiry first."""
     expired = list(await db.fetch(schema.EXPIRED_BY_TTL, policy.now_ms, policy.limit))
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))

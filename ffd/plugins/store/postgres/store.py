@@ -41,7 +41,7 @@ from ffd.plugins.store.history import migration, record_tables, search
 from ffd.plugins.store.history.check import check_history
 from ffd.plugins.store.history.writes import writes_of
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
-from ffd.plugins.store.listings import by_expiry, listing_sql, read_in_bulk, workflow_rows
+from ffd.plugins.store.listings import SweepPolicy, by_expiry, listing_sql, read_in_bulk, workflow_rows
 from ffd.plugins.store.postgres import copy, history, retention, schema, tables
 from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server, transaction
 from ffd.plugins.store.postgres.doctor import check_database
@@ -373,15 +373,14 @@ class PostgresStore:
             return has_migrated
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
-        policy = retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
+        policy = SweepPolicy(now_ms, success_ms, failure_ms, max(0, limit))
         return await self._run_shielded(self._sweep(lambda db: retention.unlist(db, policy)))
 
     async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[Listing]:
         self._check_open()
+        policy = SweepPolicy(now_ms, success_ms, failure_ms, max(0, limit))
         async with self._readers.acquire() as link, link.use(READ_S) as db:
-            workflows = await retention.find_expired(
-                db, retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
-            )
+            workflows = await retention.find_expired(db, policy)
             rows = await db.fetch(schema.LISTINGS, workflows)
         return by_expiry((Listing(*row) for row in rows), now_ms, success_ms, failure_ms)
 

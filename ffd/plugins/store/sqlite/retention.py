@@ -14,6 +14,7 @@ import msgspec
 
 from ffd.core.model import Listing
 from ffd.plugins.store import event_log
+from ffd.plugins.store.listings import SweepPolicy
 from ffd.plugins.store.sqlite import schema
 from ffd.plugins.store.sqlite.writer import Writer
 
@@ -21,22 +22,13 @@ SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of mil
 SLICE_WORKFLOW_COUNT = 250  # Workflows whose rows are deleted together.
 
 
-class Policy(msgspec.Struct, frozen=True):
-    """The retention policy for finished workflows, as passed to `Store.sweep`. A period of 0 keeps them forever."""
-
-    now_ms: int
-    success_ms: int
-    failure_ms: int
-    limit: int
-
-
-def unlist(writer: Writer, policy: Policy) -> list[int]:
+def unlist(writer: Writer, policy: SweepPolicy) -> list[int]:
     """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     with writer.transaction() as db:
         return _unlist(db, _find_expired(db, policy))
 
 
-def find_expired(writer: Writer, policy: Policy) -> list[int]:
+def find_expired(writer: Writer, policy: SweepPolicy) -> list[int]:
     """Return the IDs that `unlist` would mark."""
     with writer.transaction() as db:
         return _find_expired(db, policy)
@@ -55,7 +47,7 @@ def _unlist(db: sqlite3.Connection, workflows: list[int]) -> list[int]:
     return workflows
 
 
-def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[int]:
+def _find_expired(db: sqlite3.Connection, policy: SweepPolicy) -> list[int]:
     limit = max(0, policy.limit)
     expired: list[tuple[int, int]] = db.execute(schema.EXPIRED_BY_TTL, (policy.now_ms, limit)).fetchall()
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))

@@ -29,7 +29,7 @@ from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, 
 from ffd.plugins.store import event_log
 from ffd.plugins.store.history import record_tables, search
 from ffd.plugins.store.lease import Claim
-from ffd.plugins.store.listings import by_expiry, listing_sql, read_in_bulk, workflow_rows
+from ffd.plugins.store.listings import SweepPolicy, by_expiry, listing_sql, read_in_bulk, workflow_rows
 from ffd.plugins.store.sqlite import copy, errors, history, retention, schema, snapshot
 from ffd.plugins.store.sqlite.writer import Probe, Writer, load_live_state
 from ffd.plugins.store.statedir import HighWater
@@ -219,11 +219,11 @@ class SqliteStore:
         return await self._write(self._writer.migrate, lease)
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
-        policy = retention.Policy(now_ms, success_ms, failure_ms, limit)
+        policy = SweepPolicy(now_ms, success_ms, failure_ms, limit)
         return await self._remove_unlisted(await self._write(retention.unlist, self._writer, policy))
 
     async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[Listing]:
-        policy = retention.Policy(now_ms, success_ms, failure_ms, limit)
+        policy = SweepPolicy(now_ms, success_ms, failure_ms, limit)
         workflows = await self._write(retention.find_expired, self._writer, policy)
         listings = await self._listings(schema.LISTINGS, (json.dumps(workflows),))
         return by_expiry(listings, now_ms, success_ms, failure_ms)
