@@ -3,14 +3,12 @@
 from typing import TYPE_CHECKING, Any
 
 import click
-import msgspec
 from msgspec.structs import replace
 
 from ffd.cli.lifecycle import embedded, runtime_choice
 from ffd.cli.session import Session
 from ffd.cli.settings_file import read_settings, with_personal_defaults
 from ffd.portable import contexts
-from ffd.portable.contexts import state_address
 
 if TYPE_CHECKING:
     from ffd.host.config.settings import Settings
@@ -47,14 +45,14 @@ def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> 
 
 
 def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
-    daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
+    daemon_settings = replace(loaded.daemon, **given)
     state = session.config.state
     has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN
-    daemon_settings = msgspec.structs.replace(daemon_settings, state_dir=daemon_settings.state_dir or state.text)
+    daemon_settings = replace(daemon_settings, state_dir=daemon_settings.state_dir or state.text)
     if not daemon_settings.listen:
-        default_address = state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
-        daemon_settings = msgspec.structs.replace(daemon_settings, listen=(default_address,))
-    settings = msgspec.structs.replace(loaded, daemon=daemon_settings)
+        own = contexts.state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
+        daemon_settings = replace(daemon_settings, listen=(own,))
+    settings = replace(loaded, daemon=daemon_settings)
     if not has_file:
         settings = with_personal_defaults(settings)
     has_choice = "runtime" in given or "pretend" in given or daemon_settings.store != "sqlite"

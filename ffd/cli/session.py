@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ffd.display import terminal
 from ffd.errors import FfdError, Unavailable
 from ffd.portable import contexts
 
@@ -81,8 +82,6 @@ def is_own_socket(config: contexts.Config) -> bool:
 
 def report_wait(error: FfdError, left_s: float) -> None:
     """Print why the client is waiting for the daemon. `left_s` is the remaining timeout, which may be infinite."""
-    from ffd.display import terminal
-
     limit = "" if left_s == math.inf else f" for up to {terminal.duration(round(left_s) * 1000)}"
     terminal.say(f"waiting{limit}: {error.message}")
 
@@ -90,8 +89,6 @@ def report_wait(error: FfdError, left_s: float) -> None:
 @cache
 def report_note(note: str) -> None:
     """Print a note of the daemon, such as whose run a name has selected, once for each command."""
-    from ffd.display import terminal
-
     terminal.say(terminal.cell(f"note: {note}"))
 
 

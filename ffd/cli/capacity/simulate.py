@@ -4,6 +4,7 @@ This module parses the options, fetches the daemon's snapshot and shows progress
 and `simulate_tables` prints the results.
 """
 
+import json
 import signal
 import sys
 import time
@@ -252,8 +253,6 @@ def _snapshot(session: Session) -> Snapshot:
 
 def _without_local_inputs(source: Source, texts: dict[str, str], project: str) -> tuple[Source, dict[str, str]]:
     """Put placeholders in place of the local files that a submission of a Python workflow would upload."""
-    import json
-
     from ffd.sdk.blob_store.local_inputs import LocalInputs, Request
     from ffd.simulate.pipelines.placeholders import placeholder_uri
 

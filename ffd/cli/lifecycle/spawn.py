@@ -9,6 +9,7 @@ The daemon shares a socket pair with the process that started it, its *owner*, a
 An error can take the place of either line. The daemon's end is in `daemon_process`.
 """
 
+import fcntl
 import gc
 import json
 import os
@@ -176,8 +177,6 @@ class DaemonProcess:
 
 def _become_daemon(request: dict[str, Any], channel: int, log: int) -> NoReturn:
     """Give a forked process the session and files that a new interpreter would have, and run the daemon in it."""
-    import fcntl
-
     try:
         os.setsid()
         gc.freeze()  # A collected file object of the owner would close a descriptor that the daemon has reused.

@@ -130,7 +130,6 @@ def print_file(session: Session, repeat: RepeatOptions, workflow: Workflow | Non
 
 async def with_own_files(client: Client, submission: Submission, code_dir: str, is_quiet: bool) -> Submission:
     """Upload what a repeat without FILE takes from this machine: `code_dir`, and the files that parameters name."""
-
     from ffd.cli.running.local_inputs import upload_parameter_files
 
     if not (code_dir or submission.command or submission.params or submission.params_text):

@@ -1,6 +1,7 @@
 """The `ffd schedule` commands. A *schedule* is a stored submission with a `Timetable`, by which the daemon runs it."""
 
 import os
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,13 +18,12 @@ from ffd.core.text import duration_text
 from ffd.display import terminal
 from ffd.display.user_label import user_label
 from ffd.errors import Refusal
-from ffd.protocol.schedule_shapes import Timetable
+from ffd.protocol.schedule_shapes import SchedulePage, ScheduleRun, Timetable
 from ffd.protocol.shapes import Submission
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.commands import Accepted
-    from ffd.protocol.schedule_shapes import SchedulePage, ScheduleRun
 
 NAME = click.argument("name")
 
@@ -337,7 +337,6 @@ def _outcome(run: ScheduleRun) -> str:
 
 def _time(page: SchedulePage, at_ms: int) -> str:
     """Format a time in the schedule's own time zone, or in UTC if this machine does not know that zone."""
-    from datetime import UTC, datetime
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     try:
