@@ -9,9 +9,9 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 from support.cli.workstation import COMMAND, workstation
@@ -278,9 +278,13 @@ def test_the_viewers_show_the_saved_state_and_follow_later_daemons(machine):
 
     def listing(path="workflows"):
         request = urllib.request.Request(f"{base}/api/v1/{path}", headers={"Authorization": f"Bearer ffd-web.{key}"})
-        with suppress(OSError), urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
-            return response.read().decode()
-        return ""
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+                return response.read().decode()
+        except OSError as error:
+            if isinstance(error, urllib.error.HTTPError):  # The proxy answers 503 between two daemons.
+                error.close()
+            return ""
 
     assert "true.1" in listing()
     assert "no daemon is running" in listing("can?verb=submit&now=true")
