@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import click
+import msgspec
+from msgspec.structs import replace
 
 from ffd import __version__
 from ffd.cli import exit_codes, output
@@ -39,15 +41,7 @@ def _compile(source: Source, params: dict[str, str] | None = None) -> Compiled:
 
 @click.command()
 @FILES
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "json", "sarif")),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("text", "json", "sarif")
 def lint(files: tuple[str, ...], form: str) -> int:
     """Check workflow files for errors.
 
@@ -70,8 +64,6 @@ def lint(files: tuple[str, ...], form: str) -> int:
 
 def _with_syntax_errors(compiled: Compiled) -> Compiled:
     """Add the syntax errors of the `run` scripts, as a submission does. The compiler itself starts no process."""
-    from msgspec.structs import replace
-
     from ffd.compiler.diagnostics import task_mistake
     from ffd.core.roles import all_role_tasks
     from ffd.portable.mistakes import CertainMistake
@@ -176,15 +168,7 @@ def graph(file: str) -> int:
 @click.option(
     "-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a workflow parameter. Can be repeated."
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("text", "json", "yaml")),
-    default="text",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("text", "json", "yaml")
 @pass_session
 def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> int:
     """Show a resolved workflow file and its resource needs.
@@ -196,8 +180,6 @@ def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> i
     Text output omits fields that have their default value. Use -o json or -o yaml to include them. Pass - as FILE to
     read from stdin.
     """
-    import msgspec
-
     from ffd.cli.authoring import fit_check
     from ffd.compiler import summary
 

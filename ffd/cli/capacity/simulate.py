@@ -4,6 +4,7 @@ This module parses the options, fetches the daemon's snapshot and shows progress
 and `simulate_tables` prints the results.
 """
 
+import json
 import signal
 import sys
 import time
@@ -14,7 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from ffd.cli import exit_codes
+from ffd import __version__
+from ffd.cli import exit_codes, output
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.cli.settings_file import read_settings
 from ffd.cli.source import Source, parse_params, read_source, render_diagnostics
@@ -125,15 +127,7 @@ POLICIES = option_group(
 @_FAILURES
 @POLICIES
 @click.option("--html", metavar="FILE", default=None, help="Also write an HTML report with plots to this file.")
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("table", "json")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("table", "json")
 @pass_session
 def simulate(session: Session, /, html: str | None, form: str, **options: Any) -> int:
     """Simulate a workload to plan capacity and scheduling policy.
@@ -246,7 +240,6 @@ def _node_failures(args: SimulateOptions) -> NodeFailures | None:
 
 
 def _snapshot(session: Session) -> Snapshot:
-    from ffd import __version__
     from ffd.simulate.live import snapshot_of
 
     head, rows = session.call(lambda client: client.snapshot())
@@ -260,8 +253,6 @@ def _snapshot(session: Session) -> Snapshot:
 
 def _without_local_inputs(source: Source, texts: dict[str, str], project: str) -> tuple[Source, dict[str, str]]:
     """Put placeholders in place of the local files that a submission of a Python workflow would upload."""
-    import json
-
     from ffd.sdk.blob_store.local_inputs import LocalInputs, Request
     from ffd.simulate.pipelines.placeholders import placeholder_uri
 

@@ -4,7 +4,6 @@ import csv
 import io
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,12 +13,10 @@ from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.cli.times import TimeType, local_time
 from ffd.cli.viewing.compare import csv_text, spreadsheet_text
+from ffd.core.pages import UsagePage, UsageReport
 from ffd.display import terminal
 from ffd.display.time_split import failures_text
 from ffd.display.user_label import user_label
-
-if TYPE_CHECKING:
-    from ffd.core.pages import UsagePage, UsageReport
 
 MEASURES = {
     "gpu_hours": "GPU-HOURS",
@@ -58,15 +55,7 @@ _MEASURED_FIELDS = ("busy_gpu_hours", "idle_gpu_hours", *(name for pair in _COMP
     show_default=True,
     help="Group by project, user or model. Separate several with commas. With run, list the 50 most expensive runs.",
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(("table", "wide", "json", "csv")),
-    default="table",
-    show_default=True,
-    help="Output format.",
-)
+@output.format_option("table", "wide", "json", "csv")
 @pass_session
 def usage(session: Session, since_at_ms: int, by: str, form: str, until_at_ms: int | None = None) -> None:
     """Report the GPU-hours that were allocated, lost and waited for, how busy they were, and the failures by cause.

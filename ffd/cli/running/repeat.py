@@ -10,12 +10,13 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
+from msgspec.structs import replace
 
 from ffd.cli import output, refs
 from ffd.cli.running.keys import take_keys
 from ffd.cli.running.one_line.options import AFTER_DASHES, parse_job
 from ffd.cli.running.restored_files import editable_source
-from ffd.cli.source import Source
+from ffd.cli.source import Source, read_source
 from ffd.cli.task_options import given_options, option_group
 from ffd.display import terminal
 from ffd.errors import Refusal
@@ -129,7 +130,6 @@ def print_file(session: Session, repeat: RepeatOptions, workflow: Workflow | Non
 
 async def with_own_files(client: Client, submission: Submission, code_dir: str, is_quiet: bool) -> Submission:
     """Upload what a repeat without FILE takes from this machine: `code_dir`, and the files that parameters name."""
-
     from ffd.cli.running.local_inputs import upload_parameter_files
 
     if not (code_dir or submission.command or submission.params or submission.params_text):
@@ -177,9 +177,6 @@ async def _with_new_code(
 
 def _ignored_edits(files: RunSource, filename: str) -> str:
     """Return a warning if the directory may define another workflow than the stored one, or else ""."""
-    from msgspec.structs import replace
-
-    from ffd.cli.source import read_source
     from ffd.compiler.source.used_documents import used_documents
 
     if files.is_python:

@@ -1,6 +1,7 @@
 """The `ffd schedule` commands. A *schedule* is a stored submission with a `Timetable`, by which the daemon runs it."""
 
 import os
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,11 +18,12 @@ from ffd.core.text import duration_text
 from ffd.display import terminal
 from ffd.display.user_label import user_label
 from ffd.errors import Refusal
+from ffd.protocol.schedule_shapes import SchedulePage, ScheduleRun, Timetable
+from ffd.protocol.shapes import Submission
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.commands import Accepted
-    from ffd.protocol.schedule_shapes import SchedulePage, ScheduleRun
 
 NAME = click.argument("name")
 
@@ -106,8 +108,7 @@ def set_(
     With --on, a success starts nothing if its run is deleted first, or if an input's artifact or tag is missing.
     """
     from ffd.cli.running.local_inputs import with_local_inputs
-    from ffd.client.client import Submission, with_snapshot
-    from ffd.protocol.schedule_shapes import Timetable
+    from ffd.client.client import with_snapshot
 
     if not cron and not on:
         raise click.UsageError('say when to run, with --cron "30 2 * * *", --cron never or --on WORKFLOW')
@@ -272,7 +273,6 @@ async def _with_uploaded_inputs(
         return typed, texts
 
     from ffd.cli.running.local_inputs import upload_parameter_files
-    from ffd.protocol.shapes import Submission
 
     stored = (await client.schedule(name, page.project, source=True)).source
     assert stored is not None
@@ -337,7 +337,6 @@ def _outcome(run: ScheduleRun) -> str:
 
 def _time(page: SchedulePage, at_ms: int) -> str:
     """Format a time in the schedule's own time zone, or in UTC if this machine does not know that zone."""
-    from datetime import UTC, datetime
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     try:
