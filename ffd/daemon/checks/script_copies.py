@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from ffd.core.effects import Launch, RoleLaunch, SubmittedFile
 from ffd.core.spec_rules.command_text import VARIABLE as VALUE_PREFIX
-from ffd.daemon.checks.named_files import is_data, launch_words
+from ffd.daemon.checks.named_files import launch_words
 from ffd.daemon.checks.python_commands import drops_hook, runs_only_python
 from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.stalls import visit
@@ -62,7 +62,7 @@ class EditedLaunch:
         self.launch = launch
         self._stored = view.stored
         self._copies = copies
-        listed = {key: file for file in named if not is_data(file) and (key := view.stored.find(visit(file.path)))}
+        listed = {key: file for file in named if (key := view.stored.find(visit(file.path)))}
         self._named = {key: file for key, file in listed.items() if view.stored.text_of_key(key) is not None}
         keys = dict.fromkeys((*listed, *differing[:COMPARED_COUNT]))
         self._verdicts = {key: _verdict(view, key) for key in keys}
