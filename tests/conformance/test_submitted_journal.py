@@ -6,11 +6,11 @@ import pytest
 
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
-from ffd.host.submitted import hook, texts
+from ffd.host.submitted import changes, hook
 from ffd.plugins.runtime.submitted_hook import BRANCHES, IMPORTED, NAMED, with_journal
 
 pytestmark = pytest.mark.safety
-OTHER_KINDS = (hook.STARTED, hook.OPTED_OUT, BRANCHES, NAMED, IMPORTED, texts.OLDER)
+OTHER_KINDS = (hook.STARTED, hook.OPTED_OUT, BRANCHES, NAMED, IMPORTED, changes.OLDER)
 
 
 @pytest.mark.parametrize("exit_code", [0, 1])

@@ -14,7 +14,6 @@ from support.e2e.file_edits import EDITS, apply_edit
 from support.e2e.recorded_reads import changed_files
 from support.e2e.staging import daemon, submit, submit_directory
 from support.forked_cli import run_ffd
-from support.waiting import eventually
 
 from ffd.api.submit.unkeyed_files import missing_code
 from ffd.core.spec_rules.command_text import command_of
@@ -168,14 +167,15 @@ def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
         assert page["state"] == "succeeded"
         return [doubt["kind"] for doubt in page["doubts"]]
 
-    gate = {"run": "touch began; until [ -e go ]; do sleep 0.05; done"}
+    gate = {"run": "true", "approve": ["user:a"]}
     run = submit(daemon, {"gate": gate, "t": {**task, "needs": ["gate"]}})
-    eventually(Path("began").exists)
     apply_edit(kind, marked)
-    edit(*UNUSED, "go")
-    is_code = marked.endswith(".py") or marked == "run"  # The gate may have written settings.
-    assert doubts(run) == (["edited_file"] if is_marked and not is_code else [])
-    assert (f"{marked} changed after submission;" in ffd("logs", run.handle)) == (is_marked and is_code)
+    edit(*UNUSED)
+    ffd("approve", f"{run.handle}/gate")
+    ffd("wait", run.handle)
+    page = json.loads(ffd("get", run.handle, "-o", "json"))
+    is_noticed = page["state"] == "failed" or page["doubts"] or f"{marked} changed after" in ffd("logs", run.handle)
+    assert bool(is_noticed) == is_marked
 
     run = submit(daemon, {"t": {**task, "cache": True}, "last": {"needs": ["t"], "run": "test -e fixed"}})
     ffd("wait", run.handle)

@@ -12,6 +12,8 @@ from support.e2e.staging import WAIT_S, causes, daemon, submit, submit_directory
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
+from ffd import connect
+
 __all__ = ["daemon", "submit_directory"]  # fixtures
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -42,6 +44,10 @@ PROJECT = {
     "jobs/run.sh": '#!/bin/sh\necho @; cd "$(dirname "$0")/.."; python3 train.py',
     "jobs/path.sh": "export PYTHONPATH=pkg\npython3 train.py",
     "jobs/outer.sh": 'sh "$(dirname "$0")/run.sh"',
+    "sources.sh": ". ./env.sh\necho $VERSION; sh jobs/outer.sh",
+    "env.sh": "VERSION=@",
+    "shows.sh": "cat env.sh | cut -d= -f2",
+    "prompt.txt": "@",
     "Makefile": "all:\n\t@echo @",
     "driver.py": "import subprocess\nsubprocess.run(['sh', 'jobs/' + 'run.sh'])",
     "parent.py": "import subprocess, sys\nsubprocess.run([sys.executable, '-u', 'tr' + 'ain.py'], check=True)",
@@ -74,12 +80,19 @@ def printed(daemon, run, task: str = "t") -> list[str]:
     return [word for line in log.splitlines() if not line.startswith("ffd: ") for word in line.split()]
 
 
+def doubts_of(daemon, run) -> list[str]:
+    page = page_of(daemon, run)
+    assert page["state"] == "succeeded"
+    return [doubt["kind"] for doubt in page["doubts"]]
+
+
 class Queue:
     """Occupies all GPUs, so that the submitted runs wait until `release`."""
 
     def __init__(self, daemon) -> None:
         self._daemon = daemon
-        self._blocker = submit(daemon, {"t": {"run": WAIT, "resources": {"gpus": 2}, "gang": {"replicas": 2}}})
+        wait = ["python3", "-c", WAIT_IN_PYTHON]
+        self._blocker = submit(daemon, {"t": {"command": wait, "resources": {"gpus": 2}, "gang": {"replicas": 2}}})
         eventually(Path("started").exists)
 
     def submit(self, task: dict):
@@ -107,6 +120,9 @@ def test_queued_tasks_run_the_submitted_text(daemon):
         {"run": "cd jobs && ./run.sh"},
         {"command": ["sh", "-c", ". jobs/path.sh"]},
         {"run": "PYTHONPATH=pkg python3 train.py"},
+        {"run": "sh jobs/outer.sh"},
+        {"run": "bash sources.sh"},
+        {"run": "python3 -c \"print(open('prompt.txt').read())\""},
     ]
     write(PROJECT, "old")
     queue = Queue(daemon)
@@ -116,7 +132,6 @@ def test_queued_tasks_run_the_submitted_text(daemon):
     for task, run in zip(forms, runs, strict=True):
         assert set(printed(daemon, run)) == {"old"}, task
         assert "changed after submission; this task runs the submitted text" in ffd(daemon, "logs", run.handle)
-    assert "needs `env FFD_CURRENT_FILES=1 python`" in ffd(daemon, "logs", runs[-1].handle)
     eventually(lambda: not list(Path().rglob(".ffd-*")))
     # No bytecode of the submitted text is left for the edited files.
     assert set(printed(daemon, submit(daemon, {"t": forms[0]}))) == {"new"}
@@ -149,7 +164,7 @@ def test_each_of_ten_queued_jobs_runs_its_own_version(daemon):
 @pytest.mark.full
 @pytest.mark.safety
 def test_a_task_fails_if_the_text_cannot_be_supplied_and_a_retry_takes_the_edit(daemon):
-    commands = {"sh jobs/outer.sh": "run.sh", "cat conf/a.yaml": "a.yaml", "python3 -I ./tool": "tool"}
+    commands = {"sh shows.sh": "env.sh", "cat conf/a.yaml": "a.yaml", "python3 -I ./tool": "tool"}
     commands["python3 driver.py"] = "run.sh"
     commands["python3 bare.py"] = "train.py"
     commands["for seed in 1; do python3 -E train.py; done"] = "train.py"
@@ -373,7 +388,7 @@ assert shutil.rmtree.avoids_symlink_attacks"""
     shutil.rmtree("conf/db")
     shutil.rmtree("out")
     queue.release()
-    assert printed(daemon, run) == ["conf/a.yaml", "old", "conf/db/c.yaml", "old"]
+    assert printed(daemon, run) == ["conf/a.yaml", "old"]
 
 
 def test_settings_that_the_task_deletes_stay_deleted(daemon):
@@ -393,7 +408,8 @@ def test_later_tasks_get_submitted_code_and_what_tasks_wrote(daemon):
         "print(model.W, by_python.W + by_shell.W + by_script.W + renamed.m.W, open('best.yaml').read()[-1])",
     }
     write(PROJECT | outputs | files | {"best.yaml": "stale"}, "old")
-    first = f"python3 make.py; echo W = 1 > by_shell.py; sh make.sh; {WAIT}"
+    write({"wait.py": WAIT_IN_PYTHON})
+    first = "python3 make.py; echo W = 1 > by_shell.py; sh make.sh; python3 wait.py"
     run = submit(daemon, {"first": {"run": first}, "t": {"needs": ["first"], "run": "python3 use.py"}})
     eventually(Path("started").exists)
     write(PROJECT, "new")
@@ -402,15 +418,13 @@ def test_later_tasks_get_submitted_code_and_what_tasks_wrote(daemon):
 
 
 @pytest.mark.parametrize("is_upstream", [True, False])
-def test_settings_that_an_unobserved_program_may_have_written_are_current_with_a_doubt(daemon, is_upstream):
+def test_settings_that_another_program_writes_are_an_output(daemon, is_upstream):
     write(PROJECT, "old")
     native = "name=conf/a; echo tuned > $name.yaml"
     tasks = {"t": {"run": f"{native}; python3 train.py"}}
     if is_upstream:
         tasks = {"first": {"run": native}, "t": {"needs": ["first"], "run": "python3 train.py"}}
-    run = submit(daemon, tasks)
-    assert [doubt["kind"] for doubt in page_of(daemon, run)["doubts"]] == ["edited_file"]
-    assert ffd(daemon, "logs", f"{run.handle}/t").split() == ["old", "old", "tuned"]
+    assert printed(daemon, submit(daemon, tasks)) == ["old", "old", "tuned"]
 
 
 def test_queued_jobs_share_a_file_of_results(daemon):
@@ -431,7 +445,7 @@ def test_an_edit_is_saved_before_the_program_replaces_the_file(daemon):
     run = queue.submit({"run": "python3 t.py"})
     write({"a.yaml": "new"})
     queue.release()
-    assert printed(daemon, run) == []
+    assert doubts_of(daemon, run) == ["edited_file"]
     assert [Path(name).read_text().split() for name in ("a.yaml", "a.yaml.edited")] == [["old", "done"], ["new"]]
 
 
@@ -442,7 +456,7 @@ def test_a_saved_edit_does_not_replace_an_earlier_one(daemon):
     run = queue.submit({"run": "python3 t.py"})
     write({"a.yaml": "second"})
     queue.release()
-    assert printed(daemon, run) == []
+    assert doubts_of(daemon, run) == ["edited_file"]
     assert [Path(name).read_text().strip() for name in ("a.yaml.edited", "a.yaml.edited.2")] == ["first", "second"]
 
 
@@ -475,3 +489,111 @@ print([name for name in (*sys.modules, *sys.path) if 'submitted' in name.rpartit
         write({"jobs/show.py": "", "a.yaml": "new"})
     queue.release()
     assert printed(daemon, run) == expected
+
+
+def pause_and_edit(edits: dict[str, str]) -> None:
+    """Write files while a task is in `WAIT_IN_PYTHON`."""
+    eventually(Path("started").exists)
+    write(edits)
+    Path("go").touch()
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("link", ["needs", "after"])
+def test_an_edit_during_an_earlier_python_step_is_withheld_and_its_output_is_not(daemon, link):
+    write(PROJECT | {"wait.py": WAIT_IN_PYTHON, "gen.py": "N = 'stale'"}, "old")
+    first = {"run": "name=gen; echo N = 1 > $name.py; python3 wait.py"}
+    second = {"run": "python3 train.py; python3 -c 'import gen; print(gen.N)'"}
+    if link == "needs":
+        run = submit(daemon, {"first": first, "t": {**second, "needs": ["first"]}})
+    else:
+        Path("second.json").write_text(json.dumps({"tasks": {"t": second}}))
+        earlier = submit(daemon, {"gate": {"run": "true", "approve": ["user:a"]}, "t": {**first, "needs": ["gate"]}})
+        run = connect(daemon.address).submit("second.json", after=earlier.handle)
+        ffd(daemon, "approve", f"{earlier.handle}/gate")
+    pause_and_edit({"conf/a.yaml": "new", "model.py": "W = 'new'"})
+    assert printed(daemon, run) == ["old", "old", "old", "1"]
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("writer", ["print('late', file=log)", "os.system('echo late >> log.txt')"])
+def test_a_later_run_reads_all_of_a_log_that_was_unfinished_at_its_submission(daemon, writer):
+    write({"t.py": f"log = open('log.txt', 'a', 1)\nprint('early', file=log)\n{WAIT_IN_PYTHON}{writer}"})
+    earlier = submit(daemon, {"t": {"run": "python3 t.py"}})
+    eventually(Path("started").exists)
+    Path("read.json").write_text(json.dumps({"tasks": {"t": {"run": "python3 -c \"print(open('log.txt').read())\""}}}))
+    run = connect(daemon.address).submit("read.json", after=earlier.handle)
+    Path("go").touch()
+    assert printed(daemon, run) == ["early", "late"]
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+def test_a_job_that_rewrites_its_settings_does_not_change_those_of_another(daemon, order):
+    write({"t.py": "text = open('a.yaml').read(); open('a.yaml', 'w').write(text); print(text)"})
+    runs = []
+    for version in ("first", "second"):
+        write({"a.yaml": version})
+        runs.append(submit(daemon, {"t": {"run": "python3 t.py", "approve": ["user:a"]}}))
+    for index in order:
+        ffd(daemon, "approve", f"{runs[index].handle}/t")
+        runs[index].wait(WAIT_S, check=True)
+    assert [ffd(daemon, "logs", run.handle).split().count("first") for run in runs] == [1, 0]
+    assert "second\n" in [path.read_text() for path in Path().glob("a.yaml*")]
+
+
+@pytest.mark.safety
+def test_an_edit_after_a_formatter_job_does_not_reach_a_waiting_job(daemon):
+    write({"t.py": "print('old')", "format.py": "open('t.py', 'a').write('# formatted')"})
+    run = submit(daemon, {"t": {"run": "python3 t.py", "approve": ["user:a"]}})
+    submit(daemon, {"t": {"run": "python3 format.py"}}).wait(WAIT_S, check=True)
+    write({"t.py": "print('new')"})
+    ffd(daemon, "approve", f"{run.handle}/t")
+    assert printed(daemon, run) == ["old"]
+
+
+@pytest.mark.safety
+def test_an_edit_during_a_killed_attempt_does_not_reach_the_next(daemon):
+    wait = f"{WAIT_IN_PYTHON}if os.environ['FFD_ATTEMPT'] == '1': os.kill(os.getpid(), 9)"
+    write(PROJECT | {"wait.py": wait}, "old")
+    task = {"run": "touch log; python3 wait.py; python3 train.py", "retry": {"max": 1, "backoff": "1ms"}}
+    run = submit(daemon, {"t": task})
+    pause_and_edit({"model.py": "W = 'new'"})
+    assert printed(daemon, run)[-3:] == ["old"] * 3
+
+
+@pytest.mark.safety
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_code_that_a_program_beside_python_generates_is_an_output(daemon):
+    write({"wait.py": f"{WAIT_IN_PYTHON}time.sleep(0.3)", "gen.py": "N = 'stale'"})
+    beside = "(until [ -e started ]; do sleep 0.02; done; sed -i s/stale/new/ gen.py; touch go) &"
+    run = submit(daemon, {"t": {"run": f"{beside} python3 wait.py; python3 -c 'import gen; print(gen.N)'"}})
+    assert printed(daemon, run) == ["new"]
+
+
+@pytest.mark.safety
+def test_a_service_in_its_own_session_does_not_let_edits_in(daemon):
+    service = "import atexit, subprocess\np = subprocess.Popen('cat', stdin=-1, start_new_session=True)"
+    write(PROJECT | {"first.py": f"{service}\natexit.register(p.communicate)\n{WAIT_IN_PYTHON}"}, "old")
+    run = submit(daemon, {"first": {"run": "python3 first.py"}, "t": {"needs": ["first"], "run": "python3 train.py"}})
+    pause_and_edit({"model.py": "W = 'new'"})
+    assert printed(daemon, run) == ["old"] * 3
+
+
+@pytest.mark.safety
+def test_code_beyond_the_size_limit_fails_only_a_task_that_uses_its_edit(daemon):
+    write({"large.py": LARGE_SCRIPT, "uses.py": "__import__('lar' + 'ge')", "other.py": "print('ran')"})
+    queue = Queue(daemon)
+    other, *users = (queue.submit({"run": f"python3 {name}.py"}) for name in ("other", "uses", "large"))
+    write({"large.py": f"{LARGE_SCRIPT}print('new')"})
+    queue.release()
+    assert printed(daemon, other) == ["ran"]
+    for run in users:
+        assert page_of(daemon, run)["state"] == "failed" and causes(daemon, run)["t"][0] == "input"
+
+
+def test_a_job_gets_the_submitted_commit(daemon):
+    write({"t.py": "import os; print(os.environ['FFD_CODE_COMMIT'])"})
+    git = "git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm a; git rev-parse HEAD"
+    commit = subprocess.check_output(["sh", "-c", git], text=True).strip()
+    assert commit in ffd(daemon, "run", "--", "python3", "t.py").split()

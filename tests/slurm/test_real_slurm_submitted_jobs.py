@@ -99,8 +99,8 @@ def test_edits_in_the_queues_of_ffd_and_slurm_do_not_reach_a_job():
         assert found == {}, log
         assert log.count("got old old old") == 4 and "new" not in log, log
         assert "job.sh changed after submission; this task runs the submitted text" in user.ffd("logs", "w/task")
-        for name in ("nested-batch", "nested-task"):
-            assert (user.wait(name), user.causes(name)["t", 0]) == ("failed", ["input"])
+        assert doubts(user, "nested-task") == {} and "got old old old" in user.ffd("logs", "nested-task")
+        assert (user.wait("nested-batch"), user.causes("nested-batch")["t", 0]) == ("failed", ["input"])
 
 
 @pytest.mark.full

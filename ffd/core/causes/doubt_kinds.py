@@ -15,7 +15,7 @@ DoubtKind = Literal[
     "skipped_checkpoint",  # A checkpoint that was still needed was evicted for lack of space.
     "started_over",  # All earlier checkpoints were superseded, perhaps only because the program renumbered its saves.
     "unscored_checkpoint",  # A later task chooses among checkpoints, but the reader of one did not succeed.
-    "edited_file",  # A file that the task's command names changed between the submission and the task's start.
+    "edited_file",  # A file changed after submission, and the task got the new content or replaced it.
     "missing_variable",  # The task lacks a variable that its script reads, or that the run had before a retry.
     "unfollowed_job",  # A job script submitted another Slurm job, which had not ended with it.
     "artifact",  # An artifact is old or incomplete, or has the files of another attempt.

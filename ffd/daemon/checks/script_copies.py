@@ -1,9 +1,9 @@
 """Make a task run the submitted text of its shell scripts, although the user has edited them since the submission.
 
 Python gets the submitted text from a *hook* (`host.submitted`). A shell has no hook, so `bash jobs/train.sh` becomes
-`bash jobs/.ffd-12-5d1f03aa-train.sh`. The copy is beside the script, so that `dirname $0` still works. A command that
-sets PYTHONPATH would lose Python's hook, so each such assignment gets the hook's directory first. A launch that meets
-no edit keeps its command.
+`bash jobs/.ffd-12-5d1f03aa-train.sh`. The copy is beside the script, so that `dirname $0` still works. A script that
+runs or sources an edited one is copied too, with the name of that copy. A command that sets PYTHONPATH would lose
+Python's hook, so each such assignment gets the hook's directory first. A launch that meets no edit keeps its command.
 
 `submitted_sources` creates an `EditedLaunch` for this. A *key* is a file's path in the store of submitted files. The
 verdict `OLDER` means that the task must get the stored text, and `SAME` that the disk has it (see `changes`).
@@ -40,6 +40,9 @@ LISTED_COUNT = 20  # other edits
 OWN_PATH_LOOKUP = b"Command="
 
 _BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
+# What precedes a script's base name where it is run, as in `. ./env.sh` or `bash "$(dirname "$0")/a.sh"`
+_DIRECTORY = r"(?:\$\([^)\n]{0,200}\)|[^\s;&|]){0,200}?"
+_RUN = rf"((?:(?<![^\s;&|(])(?:\.|source|bash|sh) +{_DIRECTORY}|^[ \t]*\./)(?<![\w.-]))"
 _ASSIGNMENT = re.compile(r"(?<![^\s;&(])PYTHONPATH=(?=[^\s;])")
 
 
@@ -71,6 +74,7 @@ class EditedLaunch:
         self._texts = {key: self._stored.text_of_key(key) or b"" for key in (*self._named, *older)}
         self._scripts = [key for key in self._named if self._is_foreign_code(key)]
         hooked = [key for key in older if not self._is_foreign_code(key)]
+        self._changed = (bool(hooked), [(key, self._verdicts[key]) for key in self._scripts])  # what shapes a copy
 
         self._supply_scripts([key for key in older if self._is_foreign_code(key)], lost, needs_hook=bool(hooked))
         if hooked:
@@ -102,54 +106,77 @@ class EditedLaunch:
 
     def _supply_scripts(self, edited: list[str], lost: list[str], needs_hook: bool) -> None:
         """Give the task the submitted text of the `edited` scripts where possible. Note the others, and the `lost`."""
-        unsupplied = lost + [key for key in edited if self._is_nested(key)]
-        copied: list[str] = []
-        for key in self._scripts:
-            text = self._texts[key]
-            if needs_hook:
-                text = os.fsencode(_with_hook(os.fsdecode(text)))
-            if key in unsupplied or self._verdicts[key] not in (SAME, OLDER):
-                continue
-            if self._named[key].script_index >= 0 and OWN_PATH_LOOKUP not in text:
-                self._describe(job_script=text)
+        scripts = {key: os.fsdecode(self._texts[key]) for key in self._scripts if self._verdicts[key] in (SAME, OLDER)}
+        if needs_hook:
+            scripts = {key: _with_hook(text) for key, text in scripts.items()}
+        unsupplied = lost + [key for key in edited if key not in scripts and self._callers_of(key)]
+        needed = [key for key in edited if key in scripts]  # those that must run as copies
+        for key in needed:  # The list grows.
+            callers = self._callers_of(key)
+            if callers and not self._rename_in(scripts, callers, key):
+                unsupplied.append(key)
+            needed += [each for each in callers if each not in needed and each in scripts]
+        for key, text in scripts.items():
+            is_nested = key in needed and bool(self._callers_of(key))
+            is_supplied = False
+            if self._named[key].script_index >= 0 and OWN_PATH_LOOKUP not in self._texts[key]:
+                self._describe(job_script=os.fsencode(text))
                 is_supplied = True
-            elif key in edited or text != self._texts[key]:
+            elif key in needed or os.fsencode(text) != self._texts[key]:
                 is_supplied = not self.launch.is_sbatch and self._run_copy(key, text)
-            if key in edited:
-                (copied if is_supplied else unsupplied).append(key)
-        self._describe(unsupplied=tuple(unsupplied), copied=tuple(copied))
+            if key in needed and not (self._write_copy(key, text) if is_nested else is_supplied):
+                unsupplied += [key] if key in edited else [each for each in edited if each in needed]
+        copied = [key for key in needed if key in edited and key not in unsupplied]
+        self._describe(unsupplied=tuple(dict.fromkeys(unsupplied)), copied=tuple(copied))
 
     def _is_foreign_code(self, key: str) -> bool:
         return is_foreign_code(key, self._texts[key])
 
-    def _is_nested(self, key: str) -> bool:
-        """Return whether another of the task's scripts names a script."""
+    def _callers_of(self, key: str) -> list[str]:
+        """Return the task's other scripts that name a script."""
         name = os.path.basename(key)
-        others = (self._texts[other] for other in self._scripts if other != key)
-        return "." in name and any(has_name(COMMENT.sub("", os.fsdecode(text)), name) for text in others)
+        others = [other for other in self._scripts if other != key and "." in name]
+        return [other for other in others if has_name(COMMENT.sub("", os.fsdecode(self._texts[other])), name)]
 
-    def _run_copy(self, key: str, text: bytes) -> bool:
-        """Make the command name a copy of a script with this `text`, and return whether that was possible."""
-        launch = self.launch
-        name = f".ffd-{launch.attempt.workflow}-{crc32(text):08x}-{os.path.basename(key)}"
-        workdir = join_path(launch.base_dir, launch.workdir)
-        for word in launch_words(launch):
-            if word.role != "makefile" and join_path(workdir, word.path) == self._named[key].path:
-                pattern = re.compile(rf"(?<![\w./-]){re.escape(word.text)}(?![\w./-])")
-                renamed = os.path.join(os.path.dirname(word.text), name)
-                self._rewrite(partial(pattern.sub, renamed.replace("\\", r"\\")), includes_values=True)
-        if self.launch == launch:
+    def _rename_in(self, scripts: dict[str, str], callers: list[str], key: str) -> bool:
+        """Make the `callers` run a script's copy. Return False if one has another use for that name."""
+        name = os.path.basename(key)
+        if sum(path.endswith(f"/{name}") for path in self._stored.paths()) > 1 or not scripts.keys() >= set(callers):
             return False
-        copy = os.path.join(os.path.dirname(key), name)
+        pattern = re.compile(rf"{_RUN}{re.escape(name)}(?![\w./-])", re.MULTILINE)
+        for caller in callers:
+            scripts[caller] = pattern.sub(lambda match: match[1] + self._copy_name(key), scripts[caller])
+        return not any(has_name(COMMENT.sub("", scripts[caller]), name) for caller in callers)
+
+    def _copy_name(self, key: str) -> str:
+        """Return a name that only this launch's version of the script has."""
+        version = repr((self._stored.packs, self._changed))
+        return f".ffd-{self.launch.attempt.workflow}-{crc32(version.encode()):08x}-{os.path.basename(key)}"
+
+    def _write_copy(self, key: str, text: str) -> bool:
+        copy = os.path.join(os.path.dirname(key), self._copy_name(key))
         if copy not in self._copies:
             self._copies.append(copy)
         try:
             if not os.path.exists(visit(copy)):
-                replace_file(copy, text, durable=False, mode=0o700)
+                replace_file(copy, os.fsencode(text), durable=False, mode=0o700)
         except OSError:
-            self.launch = launch
             return False
         return True
+
+    def _run_copy(self, key: str, text: str) -> bool:
+        """Make the command name a copy of a script with this `text`, and return whether that was possible."""
+        launch = self.launch
+        workdir = join_path(launch.base_dir, launch.workdir)
+        for word in launch_words(launch):
+            if word.role != "makefile" and join_path(workdir, word.path) == self._named[key].path:
+                pattern = re.compile(rf"(?<![\w./-]){re.escape(word.text)}(?![\w./-])")
+                renamed = os.path.join(os.path.dirname(word.text), self._copy_name(key))
+                self._rewrite(partial(pattern.sub, renamed.replace("\\", r"\\")), includes_values=True)
+        if self.launch != launch and self._write_copy(key, text):
+            return True
+        self.launch = launch
+        return False
 
     def _rewrite(self, change: Callable[[str], str], includes_values: bool = False) -> None:
         """Change the command's text. `includes_values` adds the arguments and the values of its expressions."""

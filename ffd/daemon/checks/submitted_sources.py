@@ -9,8 +9,8 @@ the run has had. The entry is a record in the command's commit. Before a launch,
 | An edited file                                     | The task                                      |
 |----------------------------------------------------|-----------------------------------------------|
 | Text that Python reads                             | Gets the submitted text from the hook         |
-| Another script that the command names              | Runs a hidden copy (`script_copies`)          |
-| A script that such a script names, or a Makefile   | Fails with the cause `input`                  |
+| A shell script that the command or a script runs   | Runs a hidden copy (`script_copies`)          |
+| A Makefile, or a script that Python starts         | Fails with the cause `input`                  |
 
 The *hook* is code that each Python process of the task loads. A `Submission` is one set of files, whose texts are in
 *packs*. A `TaskView` decides for one task whether a changed file is an edit to hide, or an output of another task.

@@ -15,9 +15,9 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
+from threading import Thread
 from typing import Literal
 
 import msgspec
@@ -183,14 +183,18 @@ class Comparison:
             status,
             _results(text),
             made=set() if program.has_dated_files else after.keys() - before.keys() - edits.keys(),
-            lost_edits=[path for path in edits if not any(edits[path] <= set(each.splitlines()) for each in copies[path])],
+            lost_edits=[
+                path for path in edits if not any(edits[path] <= set(each.splitlines()) for each in copies[path])
+            ],
             again=_results(self.shell(program.command).stdout) if program.again and edits else None,
             log=text,
         )
 
 
 def _results(text: str) -> list[str]:
-    return [line.partition("RESULT")[2].strip() for line in text.splitlines() if "RESULT" in line and "print" not in line]
+    return [
+        line.partition("RESULT")[2].strip() for line in text.splitlines() if "RESULT" in line and "print" not in line
+    ]
 
 
 class _Gated:
@@ -221,7 +225,9 @@ class _Terminal(_Gated):
     def start(self, point: str = "") -> None:
         if point:
             self.gate.with_suffix(f".{point}").touch()
-        script = '(bash -c "$COMMAND" > $GATE.log 2>&1; echo $? > $GATE.new; mv $GATE.new $GATE.status) > /dev/null 2>&1'
+        script = (
+            '(bash -c "$COMMAND" > $GATE.log 2>&1; echo $? > $GATE.new; mv $GATE.new $GATE.status) > /dev/null 2>&1'
+        )
         # Job control keeps SIGINT as it is in the foreground.
         self.comparison.shell(f"set -m; {script} &", GATE=str(self.gate), COMMAND=self.comparison.program.command)
 
@@ -259,25 +265,20 @@ class _Job(_Gated):
         self.handle = comparison.ffd("submit", path).split()[0]
         if program.upstream:
             eventually(lambda: "waiting for approval" in comparison.ffd("why", self.handle), timeout_s=WAIT_S)
-        self._asked_s = 0.0
 
     def start(self, point: str = "") -> None:
         if point:
             self.gate.with_suffix(f".{point}").touch()
         self.comparison.ffd("approve", f"{self.handle}/{self._held}")
-
-    def _page(self) -> dict:
-        return json.loads(self.comparison.ffd("get", self.handle, "-o", "json"))
+        self._waiter = Thread(target=self.comparison.ffd, args=("wait", self.handle), daemon=True)
+        self._waiter.start()
 
     def has_ended(self) -> bool:
-        if time.monotonic() < self._asked_s + 0.3:
-            return False
-        self._asked_s = time.monotonic()
-        return self._page()["state"] in ("succeeded", "failed")
+        return not self._waiter.is_alive()
 
     def end(self) -> tuple[str, str]:
-        self.comparison.ffd("wait", self.handle)
-        state = self._page()["state"]
+        self._waiter.join(WAIT_S)
+        state = json.loads(self.comparison.ffd("get", self.handle, "-o", "json"))["state"]
         if state == "failed" and "cannot give this task" in " ".join(self.comparison.ffd("why", self.handle).split()):
             state = "refused"
         return state, self.comparison.ffd("logs", f"{self.handle}/job")
