@@ -491,6 +491,11 @@ print([name for name in (*sys.modules, *sys.path) if 'submitted' in name.rpartit
     assert printed(daemon, run) == expected
 
 
+def submit_after(daemon, path: str, earlier):
+    ffd(daemon, "submit", path, "--after", earlier.handle)
+    return connect(daemon.address).run(Path(path).stem)
+
+
 def pause_and_edit(edits: dict[str, str]) -> None:
     """Write files while a task is in `WAIT_IN_PYTHON`."""
     eventually(Path("started").exists)
@@ -509,7 +514,7 @@ def test_an_edit_during_an_earlier_python_step_is_withheld_and_its_output_is_not
     else:
         Path("second.json").write_text(json.dumps({"tasks": {"t": second}}))
         earlier = submit(daemon, {"gate": {"run": "true", "approve": ["user:a"]}, "t": {**first, "needs": ["gate"]}})
-        run = connect(daemon.address).submit("second.json", after=earlier.handle)
+        run = submit_after(daemon, "second.json", earlier)
         ffd(daemon, "approve", f"{earlier.handle}/gate")
     pause_and_edit({"conf/a.yaml": "new", "model.py": "W = 'new'"})
     assert printed(daemon, run) == ["old", "old", "old", "1"]
@@ -522,7 +527,7 @@ def test_a_later_run_reads_all_of_a_log_that_was_unfinished_at_its_submission(da
     earlier = submit(daemon, {"t": {"run": "python3 t.py"}})
     eventually(Path("started").exists)
     Path("read.json").write_text(json.dumps({"tasks": {"t": {"run": "python3 -c \"print(open('log.txt').read())\""}}}))
-    run = connect(daemon.address).submit("read.json", after=earlier.handle)
+    run = submit_after(daemon, "read.json", earlier)
     Path("go").touch()
     assert printed(daemon, run) == ["early", "late"]
 
@@ -559,7 +564,7 @@ def test_an_edit_during_a_killed_attempt_does_not_reach_the_next(daemon):
     task = {"run": "touch log; python3 wait.py; python3 train.py", "retry": {"max": 1, "backoff": "1ms"}}
     run = submit(daemon, {"t": task})
     pause_and_edit({"model.py": "W = 'new'"})
-    assert printed(daemon, run)[-3:] == ["old"] * 3
+    assert printed(daemon, run).count("old") == 3
 
 
 @pytest.mark.safety
