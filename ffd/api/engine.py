@@ -49,7 +49,7 @@ from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.plugins.secrets.keys import KeyFile
 from ffd.protocol.diff_shapes import RunDiff
-from ffd.protocol.disk_shapes import DiskUsage
+from ffd.protocol.disk_shapes import DiskUsage, StoredDirectory
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 from ffd.protocol.removal_shapes import FileRemoval, Removal
@@ -175,6 +175,10 @@ class Engine(Protocol):
 
     async def disk_usage(self, project: str = "", workflow: int = 0) -> DiskUsage:
         """Measure the files of the workflow with the ID `workflow`. If the ID is 0, measure all runs of `project`."""
+        ...
+
+    async def stored_directories(self) -> list[StoredDirectory]:
+        """Measure the directories that ffd has filled, and that belong to no single run."""
         ...
 
     async def plan_removal(self, workflow: int, may_use: Callable[[str], bool]) -> Removal:

@@ -187,27 +187,6 @@ class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):
     """The base class of all effects."""
 
 
-class ArtifactDirectory(msgspec.Struct, frozen=True, gc=False):
-    """What a wrapper needs to move an earlier run's files out of a directory artifact.
-
-    Attributes:
-        key: Identifies the task and the directory across runs.
-        work: Identifies the work of all items that fill the directory.
-        opening: Identifies this execution of the task, and after a dot the run's round.
-        mode: "alone" if one item fills the directory, "shared" if several do, or "keep" if no file may be moved.
-        mentions: The paths in the directory that the commands name, as TAG/PATH. The tag stands for the word before.
-        versions: A line `TAG DIGEST [PATH]` for each program or file that the commands use. It has the path if the task
-            may write the file.
-    """
-
-    key: str
-    work: str
-    opening: str
-    mode: str
-    mentions: tuple[str, ...] = ()
-    versions: str = ""
-
-
 class Launch(Effect, frozen=True, gc=False):
     """A request to start all replicas of an attempt.
 
@@ -279,7 +258,7 @@ class Launch(Effect, frozen=True, gc=False):
     scratch_dirs: tuple[str, ...] = ()  # where each replica gets an empty directory (`Capabilities.mounts_scratch`)
     is_scratch_private: bool = False  # the runtime has that capability; otherwise they are directories of the host
     submitted: Submitted | None = None  # set like `secret_values` if the task runs in the user's directory
-    artifact_directories: dict[str, ArtifactDirectory] = {}  # by artifact; they are added like `secret_values`
+    sharing_count: int = 0  # the number of items in `sharing_group`, or 0 if it is unknown
     inheritance: Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
     checks_waits: bool = False  # a bare `wait` in `script` fails with its jobs; false in runs from before 0.12.0
 

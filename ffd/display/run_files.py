@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING
 from ffd.display import terminal
 
 if TYPE_CHECKING:
-    from ffd.protocol.disk_shapes import DiskUsage, KeptOnClaim, RunFiles
+    from ffd.protocol.disk_shapes import DiskUsage, KeptOnClaim, RunFiles, StoredDirectory
 
 
-def size_text(measured: RunFiles | DiskUsage) -> str:
+def size_text(measured: RunFiles | DiskUsage | StoredDirectory) -> str:
     size = terminal.size(measured.size_bytes)
     if measured.is_partial:
         return f"at least {size}"

@@ -26,6 +26,8 @@ import time
 
 MIN_RECORDED_BYTES = 1 << 20  # Reading a smaller file is as fast as looking up its record.
 READ_BYTES = 1 << 18
+CHECKSUMS_DIR = "checksums"  # the directory of the records, beside those of the runs
+EARLIER_DIR = ".ffd/earlier"  # beside a directory artifact, the files that 0.12.0 moved out of it
 _OPEN_RECORD_S = 90 * 86_400  # The record of a running attempt must outlast it, even if the artifact is not there yet.
 _ESCAPES = (("\\", "\\\\"), ("\n", "\\n"), ("\r", "\\r"))  # in the file names that GNU's `sha256sum` prints
 
@@ -144,8 +146,15 @@ def delete_record(record: str) -> None:
         pass
 
 
+def earlier_directory(artifact: str) -> str:
+    return os.path.join(os.path.dirname(artifact), EARLIER_DIR)
+
+
 def prune_records(records: str) -> None:
-    """Delete the records in a directory whose second line is a path that no longer exists."""
+    """Delete the records in a directory whose second line is a path that no longer exists.
+
+    Keep those beside an `EARLIER_DIR`, because `ffd storage` finds that through them.
+    """
     import glob
 
     for record in glob.glob(f"{glob.escape(records)}/*"):
@@ -153,7 +162,8 @@ def prune_records(records: str) -> None:
             with open(record, "rb") as file:
                 _, path = file.readline(), file.readline()
             is_recent = record.endswith(".open") and time.time() - os.path.getmtime(record) < _OPEN_RECORD_S
-            if path.endswith(b"\n") and not is_recent and not os.path.lexists(path[:-1]):
+            is_needed = is_recent or os.path.isdir(earlier_directory(os.fsdecode(path)))
+            if path.endswith(b"\n") and not is_needed and not os.path.lexists(path[:-1]):
                 os.unlink(record)
         except (OSError, ValueError):
             continue

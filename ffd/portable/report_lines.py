@@ -38,6 +38,7 @@ WarningCode = Literal[
     "others",
     "signed",
     "earlier",
+    "stale",
     "unsaved",
     "null",
 ]

@@ -2,7 +2,7 @@
 
 import msgspec
 
-__all__ = ["DiskUsage", "KeptOnClaim", "RunFiles"]
+__all__ = ["DiskUsage", "KeptOnClaim", "RunFiles", "StoredDirectory"]
 
 
 class KeptOnClaim(msgspec.Struct, frozen=True):
@@ -47,6 +47,22 @@ class RunFiles(msgspec.Struct, frozen=True):
     project: str = ""
 
 
+class StoredDirectory(msgspec.Struct, frozen=True):
+    """A directory that ffd has filled, and that belongs to no single run.
+
+    Attributes:
+        kind: "submitted" for the submitted text of runs, or "earlier" for the files that 0.12.0 moved out of artifacts.
+        path: Its path on the daemon's machine.
+        size_bytes: The disk space that it takes.
+        is_partial: Whether `size_bytes` is a lower bound.
+    """
+
+    kind: str
+    path: str
+    size_bytes: int = 0
+    is_partial: bool = False
+
+
 class DiskUsage(msgspec.Struct, frozen=True):
     """The disk space of one run, or of a project's runs without those of its subprojects.
 
@@ -58,6 +74,7 @@ class DiskUsage(msgspec.Struct, frozen=True):
         has_claims: Whether the runs may have files on Kubernetes volume claims, which `size_bytes` does not include.
         kept_bytes: The total size of the runs' `kept` directories.
         is_kept_partial: Whether `kept_bytes` is a lower bound, because there was no time to read the older runs.
+        directories: The other directories of all projects, if the caller may read all projects and named no run.
     """
 
     runs: tuple[RunFiles, ...] = ()
@@ -67,3 +84,4 @@ class DiskUsage(msgspec.Struct, frozen=True):
     has_claims: bool = False
     kept_bytes: int = 0
     is_kept_partial: bool = False
+    directories: tuple[StoredDirectory, ...] = ()

@@ -20,7 +20,7 @@ from ffd.runner.file_trees import signature
 from ffd.sdk.errors import Superseded
 
 if TYPE_CHECKING:
-    from ffd.runner.artifacts.in_place.plan import ArtifactPlan, Directory
+    from ffd.runner.artifacts.in_place.plan import ArtifactPlan
     from ffd.runner.flight_recorder.watch import DumpWatch
     from ffd.runner.inputs.shared_inputs import SharedInputs, SharingPlan
     from ffd.runner.python_env.setup import PythonHost
@@ -45,7 +45,7 @@ class Plan(TypedDict, total=False):
     records: str  # the directory for notes on who wrote to each artifact path; pods keep them on the volume instead
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     work_digest: str  # with stored artifacts, a hash of the item's work, to tell whether an earlier run did the same
-    directories: dict[str, Directory]  # stored directory -> how to move aside an earlier run's files
+    command: str  # with stored artifacts, as in `ArtifactPlan`
     in_place: ArtifactPlan  # set if the task has inputs to verify, or artifacts that are not stored
     workdir: str  # the task's `workdir`
     is_gang: bool  # the attempt has several replicas

@@ -58,6 +58,7 @@ from ffd.runner.setup import Plan, Setup, StagingError, failing_as
 from ffd.runner.setup_steps import STEPS
 
 if TYPE_CHECKING:
+    from ffd.runner.artifacts.earlier_runs import EarlierRuns
     from ffd.runner.artifacts.in_place.steps import ArtifactSteps
     from ffd.runner.artifacts.leftovers import Leftovers
     from ffd.runner.artifacts.store import Artifact
@@ -167,10 +168,13 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     if in_place and not in_place.prepare():
         _pass_on_outputs(setup, output, [], has_succeeded=False)
         return 1
+    histories = _read_histories(setup, leftovers)
     has_files = in_place is not None and in_place.has_files
     run_program = partial(_run, setup, program, command, artifacts, has_files, failure_store, redirections)
     with progress.watching(), reporting_checkpoints(setup) as report_after_stop:
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
+    for history in histories.values():
+        history.stop()
 
     if in_place and in_place.registers and was_stopped:
         code = -signal.SIGTERM  # Even if the program exited with 0, its artifacts may be incomplete.
@@ -189,7 +193,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     if artifacts:
         if was_stopped:
             return -signal.SIGTERM  # Although the program exited with 0, its artifacts may be incomplete.
-        _store_and_register(setup, output, artifacts, leftovers)
+        _store_and_register(setup, output, artifacts, histories)
     if function_files:
         with failing_as("cannot write $FFD_OUTPUT"):
             append_records(output, function_files.unsaved_doubts(_read_end(output)))
@@ -234,6 +238,16 @@ def _find_leftovers(setup: Setup, artifacts: list[Artifact]) -> dict[str, Leftov
     return {artifact.name: stored_leftovers(setup, artifact.path) for artifact in artifacts}
 
 
+def _read_histories(setup: Setup, leftovers: dict[str, Leftovers]) -> dict[str, EarlierRuns]:
+    """Return what earlier runs left at each artifact's path, by name. Call this just before the program runs."""
+    if not leftovers:
+        return {}
+    from ffd.runner.artifacts.earlier_runs import EarlierRuns
+
+    work, command = setup.plan.get("work_digest", ""), setup.plan.get("command", "")
+    return {name: EarlierRuns(each, work, command) for name, each in leftovers.items()}
+
+
 def _in_place_steps(setup: Setup) -> ArtifactSteps | None:
     """Return the steps that verify the inputs and register the artifacts that are not stored, if there are any."""
     if "in_place" not in setup.plan:
@@ -243,21 +257,20 @@ def _in_place_steps(setup: Setup) -> ArtifactSteps | None:
     return ArtifactSteps(setup.plan["in_place"], setup.env)
 
 
-def _store_and_register(setup: Setup, output: str, artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> None:
+def _store_and_register(
+    setup: Setup, output: str, artifacts: list[Artifact], histories: dict[str, EarlierRuns]
+) -> None:
     """Upload the artifacts and list them in `output`, with a warning for each that has another attempt's files."""
-    from ffd.runner.artifacts.earlier_runs import compare_runs
     from ffd.runner.artifacts.store import store_artifacts
 
     records = store_artifacts(setup, artifacts)
     checksums = {each.name: each.sha256 for each in records if isinstance(each, report_lines.Artifact)}
-    for name in leftovers:
+    for name, history in histories.items():
         if checksums.get(name):
             is_untouched = OldArtifact(name) in records
             records = [each for each in records if each != OldArtifact(name)]
-            records += compare_runs(
-                name, leftovers[name], setup.plan.get("work_digest", ""), checksums[name], is_untouched
-            )
-        records += leftovers[name].finish(name)
+            records += history.compare(name, checksums[name], is_untouched)
+        records += history.leftovers.finish(name)
     with failing_as("cannot write $FFD_OUTPUT"):
         append_records(output, records)
 

@@ -372,9 +372,7 @@ tasks:
     assert doubted() == doubted() == {}
     assert set(doubted("-p", "lr=2")) == {"sdk"}
     for _ in range(2):
-        doubts = doubted("-p", "n=2")
-        assert set(doubts) == {"fetch", "derive", "sdk"}
-        assert {path.name for path in (user.home / "work/shards").iterdir()} == {".gitkeep", "1", "2"}
+        assert set(doubted("-p", "n=5")) == {"fetch", "derive", "sdk"}
 
 
 def test_a_matrix_of_integers_and_floats_needs_no_quotes(user: User) -> None:

@@ -1,7 +1,8 @@
-"""Test on a real daemon that a directory artifact has nothing from another run, and that no file is lost for it."""
+"""Test on a real daemon that a directory artifact is left as in a terminal, and that stale files are never silent."""
 
 import random
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -12,137 +13,153 @@ from support.differential.workflow_runner import Runner
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
-SHARDS = 'mkdir -p s/deep; for i in $(seq ${{ params.data }}); do echo $FFD_RUN > s/deep/$i; echo > "s/$i \'x"; done'
-BUILD = "mkdir -p s; for i in $(seq ${{ params.data }}); do [ -e s/$i ] || { echo > s/$i; echo $i >> built; }; done"
+DATA = "${{ params.data }}"
+SHARDS = f'mkdir -p s/deep; for i in $(seq {DATA}); do echo {DATA} > s/deep/$i; echo > "s/$i \'x"; done'
+RESUME = f"mkdir -p s; n=$(ls s | wc -l); echo $n >> resumed; for e in $(seq $((n + 1)) {DATA}); do echo > s/$e; done"
+SCORE = f"mkdir -p s; echo {DATA} > s/{DATA}.txt"
+# These programs keep earlier files on purpose, whatever the order of their parameters.
+HEALTHY = {
+    "resumes by listing": RESUME,
+    "collects": SCORE,
+    "collects beside a summary": f"{SCORE}; echo {DATA} > s/last-arguments",
+    "skips finished files": f"mkdir -p s; for i in $(seq {DATA}); do [ -e s/$i ] || echo {DATA} > s/$i; done",
+    "resumes by reading": f"mkdir -p s; echo {DATA} > s/config; n=$(cat s/last || echo 0); "
+    f"echo $((n + {DATA})) > s/tmp; mv s/tmp s/last; [ -e s/best ] || cp s/last s/best",
+    "lists before its summary": f"mkdir -p s; ls s | grep -q done || echo > s/done; echo {DATA} > s/summary",
+    "empties the directory": f"rm -rf s; {SHARDS}",
+}
+CLEAN, DOUBTED, STALE = "clean", "doubted", "stale"
 
 
 @pytest.fixture
 def here(runner: Runner, tmp_path: Path) -> Directory:
-    return Directory(runner, tmp_path)
+    (tmp_path / "project").mkdir()
+    return Directory(runner, tmp_path / "project")
 
 
 def task(script: str, store: bool = False, **fields: Any) -> dict[str, Any]:
     return {"run": script, "artifacts": {"s": {"path": "s", "store": store}}, **fields}
 
 
-def files(directory: Path) -> set[str]:
-    return {str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file()}
+def texts(directory: Path) -> dict[str, str]:
+    return {str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()}
 
 
-def shards(count: int) -> set[str]:
-    return {name for number in range(1, count + 1) for name in (f"deep/{number}", f"{number} 'x")}
-
-
-def doubts(here: Directory, data: object, **tasks: Any) -> list[str]:
-    """Run a workflow that succeeds, and return the kinds of its doubts."""
+def verdict(here: Directory, data: object, **tasks: Any) -> str:
+    """Run a workflow, and return what ffd made of the artifact of its task `make`."""
     workflow = here.submit(str(data), **tasks)
     results = here.runner.results(workflow)
-    assert results.state == "succeeded", results.causes
-    return [doubt.kind for doubt in here.runner.portal.call(here.runner.client.get, workflow).doubts]
+    if results.state != "succeeded":
+        assert "artifact s mixes two runs" in results.causes["make"], results.causes
+        return STALE
+    kinds = {doubt.kind for doubt in here.runner.portal.call(here.runner.client.get, workflow).doubts}
+    assert kinds <= {"artifact"}
+    return DOUBTED if kinds else CLEAN
+
+
+def write(here: Directory, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (here.path / name).parent.mkdir(parents=True, exist_ok=True)
+        (here.path / name).write_text(text)
+
+
+@pytest.mark.ci_cases(7)
+@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize("program", HEALTHY)
+def test_a_healthy_program_leaves_what_it_does_in_a_terminal(here: Directory, program: str, store: bool) -> None:
+    terminal = here.path.with_name("terminal")
+    terminal.mkdir()
+    for value in (3, 5, 2, 3):
+        subprocess.run(["bash", "-ec", HEALTHY[program].replace(DATA, str(value))], cwd=terminal, check=True)
+        assert verdict(here, value, make=task(HEALTHY[program], store)) != STALE
+        assert texts(here.path) == texts(terminal)
+
+
+def test_the_next_task_gets_the_whole_collection(here: Directory) -> None:
+    table = {"run": 'cat "${{ tasks.make.artifacts.s.uri }}"/* > table'}
+    assert [verdict(here, model, make=task(SCORE), table=table) for model in "abc"] == [CLEAN, DOUBTED, DOUBTED]
+    assert (here.path / "table").read_text() == "a\nb\nc\n"
+
+
+@pytest.mark.parametrize("store", [False, True])
+def test_no_copy_of_a_replaced_file_is_kept(here: Directory, store: bool) -> None:
+    make = task(f"mkdir -p s; echo {DATA} > s/model; echo {DATA} > s/date", store)
+    assert [verdict(here, night, make=make) for night in range(3)] == [CLEAN] * 3
+    assert texts(here.path) == {"s/model": "2\n", "s/date": "2\n"}
 
 
 @pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("store", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_each_run_has_only_its_own_files_and_those_of_the_user(here: Directory, seed: int, store: bool) -> None:
+def test_a_run_fails_exactly_if_it_leaves_stale_shards(here: Directory, seed: int, store: bool) -> None:
     rng = random.Random(seed)
-    mine: set[str] = set()
-    counts = rng.sample(range(1, 6), 4)
-    for number, count in enumerate(counts):
-        if rng.random() < 0.4:
-            mine.add(name := rng.choice([f"notes{number}", f"deep/.keep{number}"]))
-            (here.path / "s" / name).parent.mkdir(parents=True, exist_ok=True)
-            (here.path / "s" / name).write_text("mine")
-        assert doubts(here, count, make=task(SHARDS, store, gang=1 + seed % 2)) == []
-        assert files(here.path / "s") == shards(count) | mine
-    for number, count in enumerate(counts[:-1], 1):
-        [aside] = here.path.glob(f".ffd/earlier/w.{number}-*/s")
-        assert files(aside) == shards(count)
-
-
-@pytest.mark.parametrize("path", ["s", "s-${{ item }}"])
-def test_items_clear_a_directory_only_if_its_writers_differ(here: Directory, path: str) -> None:
-    script = f"mkdir -p {path}; cd {path}; [ -e ${{{{ item }}}} ] || echo $FFD_RUN > ${{{{ item }}}}"
-    make = {"run": script, "artifacts": {"s": {"path": path}}}
-    for items in ("abcd", "abcd", "ab"):
-        assert doubts(here, 0, make=make | {"foreach": list(items)}) == []
-    if path == "s":
-        assert {name: (here.path / "s" / name).read_text() for name in files(here.path / "s")} == dict.fromkeys(
-            "ab", "w.3\n"
-        )
-    else:
-        assert [each.read_text() for each in here.path.glob("s-*/*")] == ["w.1\n"] * 4
-
-
-def test_an_incremental_build_keeps_its_files_for_the_same_work_or_on_request(here: Directory) -> None:
-    assert doubts(here, 2, make=task(BUILD)) == doubts(here, 2, make=task(BUILD)) == []
-    assert doubts(here, 3, make=task(BUILD, accept_doubts=["artifact"])) == []
-    assert (here.path / "built").read_text().split() == ["1", "2", "3"]
-    assert not (here.path / ".ffd").exists()
-
-
-@pytest.mark.parametrize(("setup", "built"), [("true", 2), ("echo ${{ params.data }}", 4)])
-def test_a_parameter_counts_only_if_the_task_or_an_upstream_task_names_it(
-    here: Directory, setup: str, built: int
-) -> None:
-    fetch = task(BUILD.replace("${{ params.data }}", "2"), needs=["setup"])
-    for value in (1, 2):
-        doubts(here, value, setup={"run": setup}, fetch=fetch)
-    assert len((here.path / "built").read_text().split()) == built
-
-
-def test_two_tasks_that_fill_one_directory_each_move_only_their_own_files(here: Directory) -> None:
-    first = task("mkdir -p s; for i in a b; do echo $FFD_RUN > s/$i; done")
-    second = task("for i in $(seq ${{ params.data }}); do echo > s/$i; done", needs=["first"])
-    for count in (3, 1):
-        assert doubts(here, count, first=first, second=second) == []
-    assert files(here.path / "s") == {"a", "b", "1"}
+    mine = {"s/notes": "mine", "s/deep/.keep": ""} if seed < 2 else {}
+    write(here, mine)
+    make = task(f"{SHARDS}; echo > s/$FFD_RUN.log; ls s", store)
+    most = 0
+    for count in rng.choices(range(1, 5), k=5):
+        most = max(most, count)
+        assert verdict(here, count, make=make) == (STALE if count < most else CLEAN)
+        assert len(list(here.path.glob("s/deep/[1-9]"))) == most
+    assert mine.items() <= texts(here.path).items()
 
 
 @pytest.mark.parametrize("store", [False, True])
-@pytest.mark.parametrize("has_own_file", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_files_return_if_the_program_writes_nothing(here: Directory, has_own_file: bool, store: bool) -> None:
-    if has_own_file:
-        (here.path / "s").mkdir()
-        (here.path / "s/.gitkeep").touch()
-    make = task(f"mkdir -p s/deep; [ -e stamp ] || {{ {SHARDS}; }}; touch stamp", store)
-    assert (doubts(here, 3, make=make), doubts(here, 2, make=make)) == ([], ["artifact"])
-    assert files(here.path / "s") - {".gitkeep"} == shards(3)
-    assert not list(here.path.glob(".ffd/earlier/w*"))
+def test_a_gang_fails_with_the_stale_shards_of_any_rank(here: Directory, store: bool) -> None:
+    script = f"mkdir -p s; for i in $(seq $((FFD_RANK ? {DATA} : 1))); do echo > s/$FFD_RANK-$i; done"
+    make = task(script, store, gang=2)
+    assert [verdict(here, count, make=make) for count in (3, 1)] == [CLEAN, STALE]
 
 
-@pytest.mark.ci_cases(3)
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"checkpoint": {"path": "s/deep"}},
-        {"run": f"cat s/index; {SHARDS}"},
-        {"run": f"[ -e s ] || ln -s data s; {SHARDS}"},
-        {"run": f"{SHARDS}; cd s; echo $FFD_RUN >> index"},
-        {"checkpoint": {"path": "s"}},
-    ],
-)
-def test_checkpoints_inputs_and_the_users_files_stay(here: Directory, fields: dict[str, Any]) -> None:
-    mine = here.path / ("data" if "ln -s" in str(fields) else "s")
-    mine.mkdir()
-    (mine / "index").write_text("mine\n")
-    for count in (3, 1):
-        doubts(here, count, make=task(SHARDS) | fields)
-    assert files(mine) == shards(3) | {"index"}
+@pytest.mark.parametrize("remedy", ["delete", "accept"])
+def test_no_task_gets_stale_shards_until_the_user_decides(here: Directory, remedy: str) -> None:
+    read = {"run": 'ls "${{ tasks.make.artifacts.s.uri }}/deep" | wc -l >> counts'}
+    assert [verdict(here, count, make=task(SHARDS), read=read) for count in (4, 2, 2)] == [CLEAN, STALE, STALE]
+    if remedy == "delete":
+        shutil.rmtree(here.path / "s")
+    workflow = here.submit("2", make=task(SHARDS, accept_doubts=["artifact"] if remedy == "accept" else []), read=read)
+    assert here.runner.results(workflow).state == "succeeded"
+    assert not any(page.warning for page in here.runner.portal.call(here.runner.client.tasks, workflow))
+    assert (here.path / "counts").read_text().split() == ["4", "2" if remedy == "delete" else "4"]
 
 
-def test_an_earlier_result_that_the_command_now_reads_stays(here: Directory) -> None:
-    doubts(here, 1, make=task("mkdir -p s; echo 1 > s/model"))
-    for count in (2, 3):
-        doubts(here, count, make=task("cat s/model > s/tuned-${{ params.data }}"))
-    assert (here.path / "s/tuned-3").read_text() == "1\n"
+@pytest.mark.ci_cases(2)
+@pytest.mark.parametrize("fewer", ["ab", "a"])
+@pytest.mark.parametrize("max_parallel", [1, 4])
+def test_a_fan_out_fails_with_the_files_of_items_that_it_no_longer_has(
+    here: Directory, max_parallel: int, fewer: str
+) -> None:
+    write(here, {"s/notes": "mine"})
+    make = task("echo $FFD_RUN > s/${{ item }}", max_parallel=max_parallel)
+    found = [verdict(here, 0, make=make | {"foreach": list(items)}) for items in ("abc", "abcd", "abcd", fewer)]
+    assert found == [CLEAN, CLEAN, CLEAN, STALE]
 
 
-def test_a_file_that_the_user_has_edited_stays(here: Directory) -> None:
-    doubts(here, 3, make=task(SHARDS))
-    (here.path / "s/deep/3").write_text("corrected by hand")
-    doubts(here, 1, make=task(SHARDS))
-    assert files(here.path / "s") == shards(1) | {"deep/3"}
+def test_items_that_skip_their_files_are_doubted_only_after_other_work(here: Directory) -> None:
+    make = task(f"mkdir -p s; [ -e s/${{{{ item }}}} ] || echo {DATA} > s/${{{{ item }}}}", foreach=list("abc"))
+    assert [verdict(here, value, make=make) for value in (1, 1, 2)] == [CLEAN, CLEAN, DOUBTED]
+
+
+def test_items_with_their_own_directories_are_compared_separately(here: Directory) -> None:
+    make = {"run": "mkdir -p s-${{ item }}; echo > s-${{ item }}/f", "artifacts": {"s": {"path": "s-${{ item }}"}}}
+    assert [verdict(here, 0, make=make | {"foreach": list(items)}) for items in ("abc", "ab")] == [CLEAN, CLEAN]
+
+
+def test_two_tasks_that_fill_one_directory_answer_only_for_their_own_files(here: Directory) -> None:
+    first = task("mkdir -p s; for i in a b; do echo $FFD_RUN > s/$i; done")
+    make = task(SHARDS, needs=["first"])
+    assert [verdict(here, count, first=first, make=make) for count in (2, 3, 1)] == [CLEAN, CLEAN, STALE]
+
+
+def test_a_checkpoint_directory_may_have_any_files(here: Directory) -> None:
+    make = task(SHARDS, checkpoint={"path": "s"})
+    assert [verdict(here, count, make=make) for count in (3, 1)] == [CLEAN, CLEAN]
+
+
+def test_a_file_that_the_user_has_edited_is_not_stale(here: Directory) -> None:
+    verdict(here, 2, make=task(SHARDS))
+    write(here, {"s/deep/2": "corrected", "s/2 'x": "corrected"})
+    assert verdict(here, 1, make=task(SHARDS)) == CLEAN
 
 
 SHARD_PY = """
@@ -150,79 +167,35 @@ import os, sys, sizes
 count = 4 - sizes.LESS - int(open("conf.yaml").read()) - int(open(sys.argv[1]).read())
 os.makedirs("s", exist_ok=True)
 for number in range(count):
-    if not os.path.exists(f"s/{number}"):
+    if sys.argv[3] == "all" or not os.path.exists(f"s/{number}"):
         open(f"s/{number}", "w").write(os.environ["FFD_RUN"])
 print(os.environ["FFD_RUN"], file=open(sys.argv[2], "a"))
 """
 PROJECT = {"shard.py": SHARD_PY, "sizes.py": "LESS = 0", "conf.yaml": "0", "my n.csv": "0", "run.log": ""}
 UNUSED = {"plot.py": "", "other.yaml": "", "notes.txt": ""}
 EDITS = {"shard.py": SHARD_PY.replace("4 -", "2 -"), "my n.csv": "2", "sizes.py": "LESS = 1 + 1", "conf.yaml": "2"}
-SHARD_COMMAND = f"{sys.executable} shard.py 'my n.csv' run.log"
 
 
-def write(here: Directory, texts: dict[str, str]) -> None:
-    for name, text in texts.items():
-        (here.path / name).write_text(text)
-
-
-def writers(here: Directory) -> list[str]:
-    return [path.read_text().strip() for path in sorted(here.path.glob("s/*"))]
-
-
-@pytest.mark.ci_cases(2)
+@pytest.mark.ci_cases(3)
+@pytest.mark.parametrize(("writes", "expected"), [("all", STALE), ("missing", DOUBTED)])
 @pytest.mark.parametrize(("name", "store"), [*zip(EDITS, (False, True, False, True), strict=True)])
-def test_only_an_edit_of_a_file_that_the_task_uses_is_other_work(here: Directory, name: str, store: bool) -> None:
-    make = task(SHARD_COMMAND, store)
+def test_only_an_edit_of_a_file_that_the_task_uses_is_other_work(
+    here: Directory, name: str, store: bool, writes: str, expected: str
+) -> None:
+    make = task(f"{sys.executable} shard.py 'my n.csv' run.log {writes}", store)
     write(here, PROJECT | UNUSED)
-    assert doubts(here, 0, make=make) == []
+    assert verdict(here, 0, make=make) == CLEAN
     write(here, PROJECT | dict.fromkeys([*UNUSED, "run.log"], "# edited"))
-    assert doubts(here, 0, make=make) == []
-    assert writers(here) == ["w.1"] * 4
+    assert verdict(here, 0, make=make) == CLEAN
     write(here, {name: EDITS[name]})
-    assert doubts(here, 0, make=make) == []
-    assert writers(here) == ["w.3"] * 2
-    [aside] = here.path.glob(".ffd/earlier/w.*")
-    assert len(files(aside)) == 4
+    assert verdict(here, 0, make=make) == expected
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("name", ["shard.py", "conf.yaml"])
-def test_a_waiting_task_counts_with_its_submitted_text(here: Directory, name: str) -> None:
-    write(here, PROJECT)
-    first = here.pause_at("make", "0", make=task(SHARD_COMMAND))
-    write(here, {name: EDITS[name]})
-    here.resume(first, "make")
-    assert writers(here) == ["w.1"] * 4
-    assert doubts(here, 0, make=task(SHARD_COMMAND)) == []
-    assert writers(here) == ["w.2"] * 2
-
-
-@pytest.mark.full
-def test_the_input_of_any_item_counts_for_a_shared_directory(here: Directory) -> None:
-    script = "mkdir -p s; for i in $(cat ${{ item }}); do [ -e s/$i ] || echo $FFD_RUN > s/$i; done"
-    make = task(script, foreach=["a.txt", "b.txt"])
-    for text, expected in (("2 3", ["w.1"] * 3), ("2 3", ["w.1"] * 3), ("2", ["w.3"] * 2)):
-        write(here, {"a.txt": "1", "b.txt": text})
-        assert doubts(here, 0, make=make) == []
-        assert writers(here) == expected
-
-
-@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("make"), reason="needs make")
-def test_make_rebuilds_everything_only_after_an_edit_of_its_makefile(here: Directory) -> None:
-    makefile = "all: s/a s/b\n\tcat a.txt\ns/%: %.txt\n\tmkdir -p s; echo $$FFD_RUN > $@\n"
-    write(here, {"Makefile": makefile, "a.txt": "", "b.txt": ""})
-    doubts(here, 0, make=task("make"))
-    write(here, {"a.txt": "edited"})
-    doubts(here, 0, make=task("make"))
-    assert writers(here) == ["w.2", "w.1"]
-    write(here, {"Makefile": makefile.replace(" s/b", "")})
-    assert doubts(here, 0, make=task("make")) == []
-    assert writers(here) == ["w.3"]
-
-
-def test_the_files_of_an_unfinished_run_stay(here: Directory) -> None:
-    first = here.pause_at("read", "3", make=task(SHARDS), read={"needs": ["make"], "run": "true"})
-    assert doubts(here, 1, make=task(SHARDS)) == ["artifact"]
-    assert files(here.path / "s") == shards(3)
-    here.resume(first, "read")
+def test_make_rebuilds_what_it_would_in_a_terminal(here: Directory) -> None:
+    makefile = "all: s/a s/b s/c\n\tcat a.txt\ns/%: %.txt\n\tmkdir -p s; echo $$FFD_RUN > $@\n"
+    write(here, {"Makefile": makefile, "a.txt": "", "b.txt": "", "c.txt": ""})
+    for edits in ({}, {"a.txt": "1", "b.txt": "1"}, {"a.txt": "2", "Makefile": f"{makefile}# edited"}):
+        write(here, edits)
+        assert verdict(here, 0, make=task("make")) != STALE
+    assert texts(here.path / "s") == {"a": "w.3\n", "b": "w.2\n", "c": "w.1\n"}

@@ -11,6 +11,7 @@ from support.e2e.history_site import Site
 from support.forked_cli import run_ffd
 
 import ffd
+from ffd.portable.checksums import write_record
 
 pytestmark = pytest.mark.slow
 
@@ -98,9 +99,9 @@ def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_p
     call("run", "--", "echo", "hello")
     call("run", "--project", "lab", "--", "echo", "hello")
     assert f"{directory} (4" in call("describe", "train.1").stdout
-    chosen = call("storage", "--project", "default").stdout.splitlines()[3:]
+    chosen = call("storage", "--project", "default").stdout.split("\n\n")[1].splitlines()
     assert [line.split()[0] for line in chosen] == ["RUN", "train.1", "echo.1"]
-    everywhere = call("storage").stdout.splitlines()[3:]
+    everywhere = call("storage").stdout.split("\n\n")[1].splitlines()
     assert sorted(line.split()[-1] for line in everywhere) == ["PROJECT", "default", "default", "lab"]
     (page,) = json.loads(call("storage", "-o", "json").stdout)
     assert {run["project"] for run in page["disk"]["runs"]} == {"default"}
@@ -109,6 +110,34 @@ def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_p
     daemon.stop()
     saved = cli("describe", "train.1", "-o", "json", FFD_STATE=str(tmp_path / "s"))
     assert json.loads(saved.stdout)["files"]["directories"] == [directory]
+
+
+@pytest.mark.safety
+def test_submitted_text_and_earlier_files_are_counted_and_only_a_request_deletes_the_latter(
+    daemon, tmp_path, monkeypatch
+):
+    earlier = tmp_path / "project/.ffd/earlier"
+    (earlier / "w.1-x/out").mkdir(parents=True)
+    (earlier / "w.1-x/out/model").write_bytes(os.urandom(1 << 20))
+    write_record(f"{tmp_path}/s/runs/checksums/{'0' * 32}.created", "-", f"{tmp_path}/project/out", [])
+    (tmp_path / "project/train.py").write_text(f"# {os.urandom(100_000).hex()}")
+    monkeypatch.chdir(tmp_path / "project")
+
+    def call(*words):
+        return cli(*words, FFD_ADDRESS=daemon.address)
+
+    assert call("run", "--name", "w", "--", "python3", "train.py").returncode == 0
+    (page,) = json.loads(call("storage", "-o", "json").stdout)
+    sizes = {each["path"]: each["size_bytes"] for each in page["disk"]["directories"]}
+    assert sizes[str(earlier)] > 1 << 20 and sizes[f"{tmp_path}/s/runs/submitted"] > 100_000
+    assert str(earlier) in call("storage").stdout
+
+    assert call("rm", "w.1", "--yes").returncode == 0
+    assert "add --yes" in call("rm", "--earlier").stderr
+    assert call("rm", "--earlier", "w.1", "--yes").returncode == 2
+    assert (earlier / "w.1-x/out/model").exists()
+    assert call("rm", "--earlier", "--yes").stdout == f"{earlier} deleted\n"
+    assert not earlier.exists() and (tmp_path / "project/train.py").exists()
 
 
 @pytest.mark.safety

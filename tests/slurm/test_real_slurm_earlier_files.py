@@ -1,4 +1,4 @@
-"""Test that a gang on Slurm starts without the shards of its earlier run."""
+"""Test that a gang on Slurm fails if it leaves shards of its earlier run."""
 
 import pytest
 from support.slurm.slurm_user import slurm_user
@@ -6,10 +6,10 @@ from support.slurm.slurm_user import slurm_user
 pytestmark = [pytest.mark.full, pytest.mark.safety]
 
 
-def test_a_gang_has_only_its_own_shards():
+def test_a_gang_fails_with_stale_shards():
     with slurm_user("") as user:
         user.start_daemon()
-        for count in (3, 1):
+        for count, state in ((3, "succeeded"), (1, "failed")):
             task = {
                 "run": f"mkdir -p s; for i in $(seq {count}); do echo > s/$FFD_RANK-$i; done",
                 "gang": 2,
@@ -17,6 +17,5 @@ def test_a_gang_has_only_its_own_shards():
                 "artifacts": {"s": {"path": "s"}},
             }
             user.submit({"name": "w", "tasks": {"t": task}})
-            assert user.wait("w") == "succeeded"
-        assert sorted(path.name for path in (user.home / "s").iterdir()) == ["0-1", "1-1"]
-        assert len(list(user.home.glob(".ffd/earlier/w.1-*/s/*"))) == 6
+            assert user.wait("w") == state
+        assert len(list(user.home.glob("s/*"))) == 6

@@ -50,8 +50,12 @@ async def disk_usage(access: Access, project: str, ref: str) -> DiskUsage:
         return await access.engine.disk_usage(workflow=await access.locate(ref, project))
     if project == ALL:
         scopes = [""] if access.sees_all else access.scopes
-        return _total(await asyncio.gather(*(access.engine.disk_usage(project=scope) for scope in scopes)))
-    return await access.engine.disk_usage(project=access.check_project(project or DEFAULT_PROJECT))
+        usage = _total(await asyncio.gather(*(access.engine.disk_usage(project=scope) for scope in scopes)))
+    else:
+        usage = await access.engine.disk_usage(project=access.check_project(project or DEFAULT_PROJECT))
+    if access.sees_all:  # Nothing says which project's files are in these directories.
+        usage = replace(usage, directories=tuple(await access.engine.stored_directories()))
+    return usage
 
 
 def _total(parts: Sequence[DiskUsage]) -> DiskUsage:

@@ -31,6 +31,9 @@ def storage(session: Session, form: str) -> None:
     waiting to be deleted. The second table lists the 10 runs with the largest directories, or 1,000 with `-o wide`.
     On Kubernetes, a third table lists the checkpoints that `checkpoint.each` keeps on volume claims.
     If no project is chosen, these two tables cover all projects that you may read, but `-o json` does not.
+
+    If you may read all projects, the last table lists the directories that belong to no run: the submitted text of
+    your code, and each `.ffd/earlier`, which `ffd rm --earlier` deletes.
     """
     is_table = form in ("table", "wide")
     covers_all_projects = is_table and not session.config.project.text
@@ -59,6 +62,7 @@ def storage(session: Session, form: str) -> None:
         _print_runs(disk, is_wide=form == "wide", shows_projects=shows_projects)
         if disk.has_claims:
             _print_kept(disk, is_wide=form == "wide", shows_projects=shows_projects)
+        _print_directories(disk)
 
 
 def _print_runs(disk: DiskUsage, *, is_wide: bool, shows_projects: bool) -> None:
@@ -101,6 +105,18 @@ def _print_kept(disk: DiskUsage, *, is_wide: bool, shows_projects: bool) -> None
         bound = "at least " if disk.is_kept_partial else ""
         note += f"; the kept checkpoints among them take {bound}{terminal.size(disk.kept_bytes)}"
     terminal.say(note)
+
+
+def _print_directories(disk: DiskUsage) -> None:
+    columns = [
+        Column("KIND", lambda directory: directory.kind),
+        Column("SIZE", size_text, right=True),
+        Column("DIRECTORY", lambda directory: directory.path),
+    ]
+    if disk.directories:
+        output.write("\n" + output.table(disk.directories, columns, is_whole=True))
+    if any(directory.kind == "earlier" for directory in disk.directories):
+        terminal.say("the earlier files were moved out of artifacts; to delete them: ffd rm --earlier")
 
 
 @click.group()

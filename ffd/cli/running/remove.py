@@ -4,6 +4,7 @@
 then refused if the run has been retried meanwhile. `remove_files` implements --files and --keep-best.
 """
 
+import shutil
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,6 +17,7 @@ from ffd.display import terminal
 from ffd.display.details import pairs
 from ffd.display.run_files import kept_text, size_text
 from ffd.errors import Refusal
+from ffd.portable.checksums import EARLIER_DIR
 from ffd.protocol.ranking.objective import find_objective
 from ffd.protocol.ranking.run_order import table_outputs, unranked_text
 from ffd.protocol.ranking.trials import rank
@@ -47,7 +49,7 @@ class Plan(NamedTuple):
 
 
 @click.command(cls=ClientCommand)
-@click.argument("targets", type=refs.TARGET, metavar="RUN...", nargs=-1, required=True)
+@click.argument("targets", type=refs.TARGET, metavar="RUN...", nargs=-1)
 @click.option("--files", is_flag=True, help="Delete only the files of trials, and keep their results and curves.")
 @click.option(
     "--keep-best",
@@ -56,13 +58,16 @@ class Plan(NamedTuple):
     help="Like --files, but spare a sweep's N best trials, and all seeds of its N best settings and of the best "
     "setting without a failed or NaN trial. Also spare an unsuccessful trial whose score beats a kept one.",
 )
+@click.option("--earlier", is_flag=True, help="Delete no run, but each .ffd/earlier that `ffd storage` lists.")
 @click.option("--yes", "-y", is_flag=True, help="Delete without asking.")
 @pass_session
-def rm(session: Session, targets: tuple[refs.Target, ...], yes: bool, files: bool, keep_best: int | None) -> int:
+def rm(
+    session: Session, targets: tuple[refs.Target, ...], yes: bool, files: bool, keep_best: int | None, earlier: bool
+) -> int:
     """Delete finished runs and their files.
 
     RUN is a full name such as train.3, or an ID. The command lists the directories that it will delete, and asks
-    first. It never deletes anything in your own directories, volumes or buckets.
+    first. Without --earlier, it never deletes anything in your own directories, volumes or buckets.
 
     To free space but keep a sweep's ranking and curves:
 
@@ -72,6 +77,12 @@ def rm(session: Session, targets: tuple[refs.Target, ...], yes: bool, files: boo
 
     The exit code is 1 if you decline, if a deletion has to wait, or if some files cannot be deleted.
     """
+    if earlier:
+        if targets or files or keep_best:
+            raise click.UsageError("--earlier deletes the files of all runs, so give no RUN, --files or --keep-best")
+        return _confirm_and_remove_earlier(session, yes)
+    if not targets:
+        raise click.MissingParameter(param_hint="'RUN...'", param_type="argument")
     if files or keep_best:
         from ffd.cli.running.remove_files import confirm_and_remove_files
 
@@ -90,12 +101,36 @@ def confirm_and_remove(session: Session, names: Sequence[str], yes: bool) -> int
     for plan in plans:
         for line in _describe(plan):
             terminal.say(terminal.cell(line))
-    if not yes:
-        if not session.may_ask():
-            raise Refusal("nothing was deleted, because ffd cannot ask for confirmation", hint="add --yes")
-        if not click.confirm(f"permanently delete {counted(len(plans), 'run')}?", err=True):
-            return exit_codes.FAILED
+    if not (yes or _confirm(session, counted(len(plans), "run"))):
+        return exit_codes.FAILED
     return session.change(lambda client: _remove_all(client, plans))
+
+
+def _confirm_and_remove_earlier(session: Session, yes: bool) -> int:
+    """Delete the files that 0.12.0 moved out of artifacts. They are the user's, so the daemon does not do this."""
+    usage = session.read(lambda client: client.disk_usage())
+    directories = [each for each in usage.directories if each.path.endswith(f"/{EARLIER_DIR}")]
+    if not directories:
+        raise Refusal(f"`ffd storage` lists no {EARLIER_DIR} for you", code="not_found", hint="delete it with rm -r")
+    for each in directories:
+        terminal.say(terminal.cell(f"deletes {each.path} ({size_text(each)}), whose files may be the only copies"))
+    if not (yes or _confirm(session, "these files")):
+        return exit_codes.FAILED
+    code = exit_codes.OK
+    for each in directories:
+        try:
+            shutil.rmtree(each.path)
+            output.write(terminal.cell(f"{each.path} deleted") + "\n")
+        except OSError as error:
+            terminal.say(terminal.cell(f"error: cannot delete {each.path} from this machine: {error}"))
+            code = exit_codes.FAILED
+    return code
+
+
+def _confirm(session: Session, what: str) -> bool:
+    if not session.may_ask():
+        raise Refusal("nothing was deleted, because ffd cannot ask for confirmation", hint="add --yes")
+    return click.confirm(f"permanently delete {what}?", err=True)
 
 
 async def _read_plans(client: Client, names: Sequence[str]) -> list[Plan]:

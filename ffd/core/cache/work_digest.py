@@ -15,7 +15,6 @@ from typing import Any
 
 from ffd.core.cache.cache_key import KEY_BYTES
 from ffd.core.spec import Task
-from ffd.core.spec_rules.task_expressions import names_used
 from ffd.core.workflow.expr_context import ExprContext, late_params
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.same_work import declared_files, encode, program, visible_params
@@ -34,28 +33,6 @@ def work_digest(live: LiveWorkflow, task: Task, item: int, evaluated_fields: lis
     except ValueError, OverflowError:
         return ""
     return f"{command}.{inputs}"
-
-
-def visible_inputs_digest(live: LiveWorkflow, task: Task) -> str:
-    """Return a digest of a task's program and upstream work that changes only if one of them visibly does.
-
-    Unlike in COMMAND, a dependency without artifacts counts by its program, the params that it names, and its own
-    dependencies. Raise `ValueError` or `OverflowError` if a value cannot be encoded.
-    """
-    upstream: dict[str, Any] = {}
-    pending = [need.task for need in task.needs]
-    while pending:
-        name = pending.pop()
-        if name in upstream:
-            continue
-        upstream[name], _ = _result_digests(live, name)
-        if not upstream[name]:
-            spec = live.tasks[name].vertex.spec
-            params = [live.row.params.get(each.removeprefix("params.")) for each in sorted(names_used(spec))]
-            upstream[name] = (program(spec, ""), params)
-            pending += [need.task for need in spec.needs]
-    version = task.cache.version if task.cache else ""
-    return _digest((program(task, ""), declared_files(task, live.row.file_digests), version, list(upstream.values())))
 
 
 def _upstream_digests(live: LiveWorkflow, task: Task) -> tuple[str, str]:

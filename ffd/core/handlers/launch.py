@@ -38,7 +38,13 @@ from ffd.core.workflow.checkpoints.kept import checkpoint_of, upstream_directori
 from ffd.core.workflow.copies.subworkflows import run_subdir
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
-from ffd.core.workflow.files.artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
+from ffd.core.workflow.files.artifact_changes import (
+    note_changes,
+    sharing_count,
+    sharing_group,
+    upstream_changes,
+    with_changes,
+)
 from ffd.core.workflow.files.input_artifacts import input_artifacts, upstream_artifact_names
 from ffd.core.workflow.files.literal_inputs import literal_inputs
 from ffd.core.workflow.files.path_claims import secret_path_error
@@ -275,6 +281,7 @@ def _basic_request(
         upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         outputs=tuple(name for name in task.outputs if not task.is_artifact(name)) if task.function else (),
         sharing_group=sharing_group(live, live_task) if may_produce_artifacts else "",
+        sharing_count=sharing_count(live, live_task) if may_produce_artifacts else 0,
         work_digest=work_digest(live, task, attempt.item, evaluated_fields) if may_produce_artifacts else "",
         # Variables, files and directories
         env=env,

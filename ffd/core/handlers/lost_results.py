@@ -1,8 +1,8 @@
 """Fail a task whose program succeeded, but whose result is incomplete.
 
-`report_handlers` and `completion` check three cases: an output could not be stored (`lost_output_cause`), a job script
-left its work to another Slurm job (`unfollowed_job_cause`), or no trial of a sweep has a score (`empty_ranking_cause`).
-Runs from before 0.12.0 lack `Spec.keeps_values`, and fail in none of these cases.
+`report_handlers` and `completion` check three cases: an output could not be stored or an artifact has stale files
+(`lost_output_cause`), a job script left its work to another Slurm job (`unfollowed_job_cause`), or no trial of a sweep
+has a score (`empty_ranking_cause`). Runs from before 0.12.0 lack `Spec.keeps_values`, and fail in none of these cases.
 
 The failure's kind is `output`, which is never retried automatically, because the program has done its work. The
 attempt's stored artifacts stay with its item, as after `store_on_failure`.
@@ -26,6 +26,7 @@ from ffd.core.row_parts.failure_artifact import FailureArtifact
 from ffd.core.spec import Task
 from ffd.core.text import some
 from ffd.core.trials.copy_outputs import trial_values
+from ffd.core.workflow.files.artifact_changes import STALE
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outputs import SHOWN_CHARS, is_no_value_warning, stored_elements
 
@@ -35,11 +36,16 @@ _OUTPUT_FILE: Final = "$FFD_OUTPUT"  # Each `output_fault` about the file names 
 def lost_output_cause(
     live: LiveWorkflow, spec: Task, outputs: Mapping[str, Any], warnings: Mapping[str, str]
 ) -> Cause | None:
-    """Return a failure if the program gave a declared output a value that could not be stored, or else None.
+    """Return a failure if an artifact has stale files, or the value of a declared output could not be stored.
 
     `outputs` has the stored values. `warnings` has the reasons by output name, and the output file's fault under "".
     """
-    if not live.dag.spec.keeps_values or "discarded_output" in spec.accept_doubts:
+    if not live.dag.spec.keeps_values:
+        return None
+    stale = [text for key, text in warnings.items() if key.startswith(STALE)]
+    if stale and "artifact" not in spec.accept_doubts:
+        return Cause("output", f"the program succeeded, but {stale[0]}", spec.gang.lead_rank, 0)
+    if "discarded_output" in spec.accept_doubts:
         return None
     declared = [name for name in spec.outputs if not spec.is_artifact(name)]
     problems = [warnings[name] for name in declared if name in warnings and not is_no_value_warning(name, warnings)]

@@ -67,6 +67,7 @@ from ffd.core.roles import role_task
 from ffd.core.spec import Task
 from ffd.core.state.indexes import AttemptLookup
 from ffd.core.text import exit_status_text, some
+from ffd.core.workflow.files.artifact_changes import EARLIER, STALE
 from ffd.core.workflow.files.staging import needs_staging
 from ffd.core.workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
 from ffd.core.workflow.outputs import OutputError, is_set_by_lower_rank, missing_output_warnings, read_outputs
@@ -562,6 +563,8 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
         warnings = _current_warnings(attempt, outputs, warnings)
     if not task.outputs:
         return warnings
+    if "artifact" in task.accept_doubts:
+        warnings = {key: text for key, text in warnings.items() if not key.startswith((EARLIER, STALE))}
     missing = missing_output_warnings(task, {**attempt.outputs, **outputs})
     return {**missing, **warnings}
 

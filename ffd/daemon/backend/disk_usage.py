@@ -5,6 +5,7 @@ time limit, after which the result is a lower bound.
 """
 
 import asyncio
+import glob
 import heapq
 import os
 from collections.abc import Sequence
@@ -16,17 +17,21 @@ from msgspec.structs import replace
 from ffd.daemon.backend.claim_usage import ClaimUsage
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.loaded_term import LoadedTerm
+from ffd.host.submitted.store import DIRECTORY_NAME as SUBMITTED_DIR
 from ffd.host.tree_size import TreeSize
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.support.runtime_history import Period, period_of, read_periods
+from ffd.portable.checksums import CHECKSUMS_DIR, earlier_directory, read_record
 from ffd.protocol.address import default_state_dir
-from ffd.protocol.disk_shapes import DiskUsage, RunFiles
+from ffd.protocol.disk_shapes import DiskUsage, RunFiles, StoredDirectory
 
 RUN_LIMIT_S = 2.0
 PROJECT_LIMIT_S = 15.0
+STORED_LIMIT_S = 5.0
 HANG_MARGIN_S = 1.0  # how long after its deadline a thread counts as stuck
 BATCH_COUNT = 500
 LISTED_COUNT = 1_000
+MOVE_RECORDS = "?" * 32 + ".*"  # the names of the records in which 0.12.0 noted each directory artifact's real path
 
 
 def directories_of(deps: Dependencies, periods: Sequence[Period], workflow: int) -> tuple[str, ...]:
@@ -71,6 +76,23 @@ class DiskMeter:
             query = replace(query, before=listings[-1].workflow)
         return usage
 
+    async def measure_stored(self, term: LoadedTerm) -> list[StoredDirectory]:
+        """Measure the submitted text, and the files that 0.12.0 moved out of artifacts. Put the largest first."""
+        state_dir = self._deps.settings.daemon.state_dir or default_state_dir()
+        roots = {f"{state_dir}/runs", *(period.runs_dir for period in await read_periods(term.records.get))} - {""}
+        deadline_s = self._now_s() + STORED_LIMIT_S
+        measured: list[StoredDirectory] = []
+
+        def measure() -> None:
+            for directory in stored_directories(roots):
+                total = TreeSize(deadline_s, self._now_s)
+                total.add_tree(directory.path)
+                measured.append(replace(directory, size_bytes=total.size_bytes, is_partial=total.is_partial))
+
+        with anyio.move_on_after(STORED_LIMIT_S + HANG_MARGIN_S):
+            await asyncio.get_running_loop().run_in_executor(self._project_threads, measure)
+        return heapq.nlargest(LISTED_COUNT, measured, key=lambda directory: directory.size_bytes)
+
     def _locate(self, periods: Sequence[Period], workflow: int, handle: str, project: str = "") -> RunFiles:
         return RunFiles(workflow, handle, directories_of(self._deps, periods, workflow), project=project)
 
@@ -103,6 +125,18 @@ class DiskMeter:
 
     def _now_s(self) -> float:
         return self._deps.clock.monotonic_ms() / 1000
+
+
+def stored_directories(runs_dirs: set[str]) -> list[StoredDirectory]:
+    """Find the existing directories that `measure_stored` covers. This blocks."""
+    found = set()
+    for runs_dir in map(os.path.abspath, runs_dirs):
+        found.add(StoredDirectory("submitted", f"{runs_dir}/{SUBMITTED_DIR}"))
+        for record in glob.iglob(f"{glob.escape(runs_dir)}/{CHECKSUMS_DIR}/{MOVE_RECORDS}"):
+            _, artifact, _ = read_record(record) or ("", "", [])
+            if os.path.isabs(artifact):
+                found.add(StoredDirectory("earlier", earlier_directory(artifact)))
+    return [directory for directory in found if os.path.isdir(directory.path)]
 
 
 def _add_runs(usage: DiskUsage, runs: Sequence[RunFiles], claims: ClaimUsage) -> DiskUsage:

@@ -90,7 +90,7 @@ from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.protocol.address import default_state_dir
 from ffd.protocol.diff_shapes import RunDiff
-from ffd.protocol.disk_shapes import DiskUsage
+from ffd.protocol.disk_shapes import DiskUsage, StoredDirectory
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 from ffd.protocol.removal_shapes import FileRemoval, Removal
@@ -203,6 +203,9 @@ class DaemonEngine(TaskCalls, TenantReads):
             return await self._disk_meter.measure_project(term, project)
         await check_exists(term, workflow)
         return await self._disk_meter.measure_run(term, workflow, await term.names.handle(workflow))
+
+    async def stored_directories(self) -> list[StoredDirectory]:
+        return await self._disk_meter.measure_stored(self.require_leader())
 
     async def cached_results(self, project: str) -> list[CacheEntry]:
         return await cached_results(self.require_leader(), project, self._deps.clock.wall_ms())

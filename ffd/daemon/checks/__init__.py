@@ -9,15 +9,12 @@
 |                 | `checkpoint_aliases` | Its path is compared as text |
 | `before_launch` | `submitted_files`    | A warning                    |
 |                 | `awaited_files`      | A warning                    |
-|                 | `used_versions`      | The file counts as unchanged |
 | `after_exit`    | `checkpoint_links`   | A doubt                      |
 |                 | `overwritten_models` | A warning                    |
 |                 | `named_data`         | The result is not cached     |
 |                 | `write_checks`       | The result is not cached     |
 |                 | `edited_files`       | The file counts as edited    |
 | `before_hit`    | `cached_results`     | A cache miss                 |
-
-`artifact_directories` also runs before a launch, and calls `used_versions`.
 
 A stalled file must delay only the runs that use it, so no check may hold a lock that other runs need.
 """

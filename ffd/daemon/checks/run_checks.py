@@ -13,7 +13,6 @@ from ffd.core.effects import CheckArtifacts, Launch
 from ffd.core.model import Workflow
 from ffd.core.reports import AnyReport, ChangedReads, DoubtFound, ReplicaExited, WarningFound
 from ffd.core.workflow.files.written_paths import planned_row
-from ffd.daemon.checks.artifact_directories import ArtifactDirectories
 from ffd.daemon.checks.awaited_files import check_awaited_files
 from ffd.daemon.checks.cached_results import FindStale
 from ffd.daemon.checks.checkpoint_aliases import CheckpointAliases
@@ -44,7 +43,6 @@ class RunChecks:
         self._models = OverwrittenModelsCheck(term.state, reader)
         self.sources = SubmittedSources(deps, term.state, reader, term.records)
         self._aliases = CheckpointAliases(reader)
-        self._directories = ArtifactDirectories(term.state, reader, self.sources)
         self.records = SubmittedFiles(deps, term.state, reader, self.sources)
         self.named_data = NamedData(
             deps,
@@ -108,7 +106,7 @@ class RunChecks:
             found.append(WarningFound(attempt, "unchecked files", unread_text(sorted(set(unread)))))
         if any(found):
             await term.inbox.report([each for each in found if each])
-        return await self._directories.add_to(launch, self.records.is_enabled)
+        return launch
 
     def concerns(self, report: AnyReport) -> bool:
         """Return whether a report must wait for `after_exit`."""
@@ -134,5 +132,4 @@ class RunChecks:
         self._term.submitter_envs.forget(workflow)
         self.records.forget(workflow)
         self.sources.forget(workflow)
-        self._directories.forget(workflow)
         self.named_data.forget(workflow)

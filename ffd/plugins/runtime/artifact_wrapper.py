@@ -12,11 +12,13 @@ import msgspec
 from ffd.core.effects import Launch
 from ffd.core.packed_env import artifact_variable
 from ffd.core.spec import SCHEME
+from ffd.core.spec_rules.command_text import VARIABLE as EXPRESSION_PREFIX
 from ffd.core.workflow.files.artifact_changes import may_be_directory
 from ffd.plugins.runtime.gang_roles import replica_ranks
 from ffd.runner.artifacts.in_place.plan import ArtifactPlan, Input
 
 MAX_CHECKED_INPUTS = 1_000  # The plan is passed in variables, whose total size is limited.
+MAX_COMMAND_CHARS = 10_000  # for the same reason
 MAX_NOTES = 10  # Changed inputs that are named in the log.
 RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
 START = """import sys
@@ -41,6 +43,16 @@ def writing_ranks(launch: Launch) -> int:
     return 1 if is_led and launch.launcher != "ray" else len(replica_ranks(launch))
 
 
+def command_text(launch: Launch) -> str:
+    """Return shell code that names the task's files, or "" unless an artifact may be a directory of several runs."""
+    lasting = [location for location in launch.artifacts().values() if not location.startswith("$FFD_RUN_DIR")]
+    if not any(map(may_be_directory, lasting)):
+        return ""
+    values = [value for name, value in launch.env.items() if name.startswith(EXPRESSION_PREFIX)]
+    module = f"import {launch.function.partition(':')[0]}" if launch.function else ""
+    return "\n".join((module, shlex.join(launch.argv), shlex.join(values), launch.script))[:MAX_COMMAND_CHARS]
+
+
 def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan | None:
     """Return the plan, or None if there is nothing to do. `runtime_fields` has `volumes`, and overrides the others."""
     places = {
@@ -59,7 +71,6 @@ def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan 
     notes = notes[:MAX_NOTES]
     if len(inputs) > len(checked):
         notes.append(f"verified only the first {len(checked)} of {len(inputs)} input artifacts")
-    directories = {name: each for name, each in launch.artifact_directories.items() if name in places}
     plan = ArtifactPlan(
         idle_s=launch.idle_ms / 1000,
         lead_rank=launch.lead_rank,
@@ -69,10 +80,11 @@ def artifact_plan(launch: Launch, runtime_fields: ArtifactPlan) -> ArtifactPlan 
         watches_inputs=launch.watches_inputs,
         places=places,
         work_digest=launch.work_digest,
-        directories=msgspec.to_builtins(directories),
+        command=command_text(launch),
         ranks=writing_ranks(launch),
         private_root="",
         sharing_group=launch.sharing_group,
+        sharing_count=launch.sharing_count,
         shared_names=[name for name in places if launch.sharing_group and may_be_directory("".join(places[name]))],
         items_dir="",
         run_dirs=msgspec.to_builtins(launch.upstream_run_dirs),

@@ -8,11 +8,9 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-import msgspec
-
 from ffd.core.effects import Launch
 from ffd.core.packed_env import artifact_variable
-from ffd.plugins.runtime.artifact_wrapper import writing_ranks
+from ffd.plugins.runtime.artifact_wrapper import command_text, writing_ranks
 from ffd.plugins.runtime.gang_roles import service_plan
 from ffd.plugins.support.tenant_policy import tenant_name
 from ffd.portable.keepalive import keepalive_interval_ms
@@ -115,8 +113,7 @@ def wrap(
         plan["in_place"] = in_place
     if stored and launch.work_digest:
         plan["work_digest"] = launch.work_digest
-    if directories := {name: each for name, each in launch.artifact_directories.items() if name in stored}:
-        plan["directories"] = msgspec.to_builtins(directories)
+        plan["command"] = command_text(launch)
     if staging.is_python_task:
         plan["is_python_task"] = True
     if staging.stores_unsaved:

@@ -12,7 +12,7 @@ import msgspec
 from ffd.core.model import ChangedInputs, Doubt
 from ffd.core.packed_env import metric_output_key
 from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
-from ffd.core.workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
+from ffd.core.workflow.files.artifact_changes import DOUBTED, EARLIER, SHARED, STALE, change_warning
 from ffd.portable import report_lines
 from ffd.portable.non_finite import NULL_WARNING, NULL_WARNING_KEY
 
@@ -50,6 +50,10 @@ INPUT_ERROR_MESSAGES = {
         "path from an expression, and be upstream of this one"
     ),
 }
+_EARLIER_ADVICE = (
+    "if they are stale, delete them or make the program empty the directory first; if they belong there, set "
+    "`accept_doubts: [artifact]`"
+)
 # For each code of a `TaskWarning`: the prefix of its key in `Item.warnings`, and its text. A key that starts with
 # `DOUBTED` keeps the result out of the cache.
 _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
@@ -59,9 +63,13 @@ _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
         "program delete {path} first, or put it in `checkpoint.path` if the program resumes from it",
     ),
     "earlier": (
-        "earlier files in artifact ",
-        "artifact {name} still has files of an earlier run, such as {path}; make the program empty the directory "
-        "first, or give each run its own path",
+        EARLIER,
+        "artifact {name} still has files of an earlier run, such as {path}; " + _EARLIER_ADVICE,
+    ),
+    "stale": (
+        STALE,
+        "artifact {name} mixes two runs: the program replaced some of the earlier run's files, and left others such as "
+        "{path}; " + _EARLIER_ADVICE,
     ),
     "clash": (DOUBTED, "another item also writes the file {path}, so this result is not cached"),
     "together": (
@@ -113,6 +121,7 @@ _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
 _DOUBTS = (
     "left",
     "earlier",
+    "stale",
     "clash",
     "skipped",
     "dropped",

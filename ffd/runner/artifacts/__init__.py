@@ -1,7 +1,7 @@
 """Store a task's artifacts, or register them where the task wrote them (`in_place`).
 
 Start with `store`, which runs after a success, and `failure_store`. For a gang, continue with `gang_exchange`.
-`leftovers`, `earlier_runs` and `earlier_files` handle other attempts' files at the path of either kind of artifact.
+`leftovers` and `earlier_runs` notice other attempts' files at the path of either kind of artifact.
 """
 
 from __future__ import annotations

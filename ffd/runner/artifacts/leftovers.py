@@ -14,6 +14,7 @@ because other ranks may already be writing.
 from __future__ import annotations
 
 import json
+import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -41,6 +42,7 @@ class Leftovers:
         item_record: A record of this item's own, so that items which may fill one directory do not suspect each other.
         is_stored: Whether the artifact is uploaded. Otherwise, it includes the files behind its symbolic links.
         initial: The files before the program started.
+        gang_started_ns: When another rank started, if it was earlier and may have written some of those files.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Leftovers:
         self._owner = _attempt_name(env)  # the attempt that a warning would name
         self._left: dict[str, tuple[list[int], bytes]] = {}  # path -> its signature and birth time
         self._emptied: Callable[[], set[str]] = set  # returns the leftovers that the program has emptied
+        self.gang_started_ns = math.inf
         self.initial = self.files() if record else {}
         if record:
             self._begin()
@@ -67,6 +70,9 @@ class Leftovers:
         is_other_item = owner.startswith(attempt.partition("/")[0] + "/") and not owner.startswith(_item_name(self.env))
         may_be_running = is_other_item and (self.is_stored or bool(self.item_record))
         is_from_other_rank = self._is_gang and owner == attempt
+        if is_from_other_rank:
+            with suppress(OSError):
+                self.gang_started_ns = os.stat(self.record).st_mtime_ns
         if record and not may_be_running and not is_from_other_rank:
             before = self.parse_files(lines, self.initial)
             self._left = {name: (now, _birth(name)) for name, now in self.initial.items() if before.get(name) != now}
@@ -116,12 +122,17 @@ class Leftovers:
         """Return the files in a record's lines. `current` has what the caller would record now.
 
         Releases up to 0.12.0 wrote a line `INODE BIRTH PATH|SIZE CTIME` for each file of an artifact that is not
-        stored. Such a file gets its entry in `current` if it is still the same.
+        stored. Such a file gets its entry in `current` if it is still the same. Of a name with a line break, only the
+        last line is left.
         """
         with suppress(ValueError):
             if lines and lines[-1].startswith("{"):
                 return dict(json.loads(lines[-1]))
         files: Files = {}
+        for file in (file for file in current if "\n" in file):
+            with suppress(OSError):
+                if file.rpartition("\n")[2] + "|" + _old_version(os.stat(file)) in lines:
+                    files[file] = current[file]
         for line in lines:
             identity, _, version = line.rpartition("|")
             file = identity[identity.find("/") :]
@@ -129,7 +140,7 @@ class Leftovers:
             files[file] = []
             with suppress(OSError, KeyError):
                 now = os.stat(file)
-                if line.startswith(f"{now.st_ino} ") and version == f"{now.st_size} {stat_time(now.st_ctime_ns)}":
+                if line.startswith(f"{now.st_ino} ") and version == _old_version(now):
                     files[file] = current[file]
         return files
 
@@ -167,6 +178,10 @@ def record_path(setup: Setup, path: str) -> str:
         records = "" if is_checkpoint else volume and f"{volume}/.ffd/checksums"
     is_outside = records and not is_inside(records, real)  # Otherwise the record would become part of the artifact.
     return f"{checksums.record_path(records, real)}.stored{OPEN}" if is_outside else ""
+
+
+def _old_version(status: os.stat_result) -> str:
+    return f"{status.st_size} {stat_time(status.st_ctime_ns)}"
 
 
 def _item_name(env: dict[str, str]) -> str:

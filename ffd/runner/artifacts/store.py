@@ -35,10 +35,8 @@ from ffd.portable.checkpoint_dir import is_inside, is_kept
 from ffd.portable.notices import notice
 from ffd.portable.report_lines import OldArtifact, Record, TaskWarning
 from ffd.runner.artifacts import ARTIFACT, expand_path, gang_exchange, room
-from ffd.runner.artifacts.earlier_files import EarlierFiles
 from ffd.runner.artifacts.failure_store import keep_stored
 from ffd.runner.artifacts.gang_changes import InitialFiles
-from ffd.runner.artifacts.leftovers import record_path
 from ffd.runner.artifacts.missing import missing_artifact_text
 from ffd.runner.artifacts.space_wait import wait_after_success
 from ffd.runner.file_trees import signatures
@@ -80,7 +78,7 @@ class _Copy(NamedTuple):
 
 
 def locate_artifacts(setup: Setup) -> list[Artifact]:
-    """Expand the path of each stored artifact, pass it on as FFD_ARTIFACT_<name>, and clear it of an earlier run."""
+    """Expand the path of each stored artifact, and pass it on as FFD_ARTIFACT_<name>."""
     artifacts = []
     for name, (parts, destination) in setup.plan["stored"].items():
         try:
@@ -96,17 +94,7 @@ def locate_artifacts(setup: Setup) -> list[Artifact]:
             link = setup.checkpoint.path if setup.checkpoint else ""
             initial = InitialFiles(path, setup.directory, link) if setup.plan["ranks"] > 1 else None
         artifacts.append(Artifact(name, path, destination, before, initial, time.monotonic()))
-    for directory in _earlier_files(setup, artifacts):
-        directory.open()
     return artifacts
-
-
-def _earlier_files(setup: Setup, artifacts: list[Artifact]) -> Iterator[EarlierFiles]:
-    """Yield the stored directories that other runs can reach, in rank 0."""
-    directories = setup.plan.get("directories", {}) if setup.rank == 0 else {}
-    for name, path, *_ in artifacts:
-        if name in directories and (records := os.path.dirname(record_path(setup, path))):
-            yield EarlierFiles(records, path, directories[name], setup.env)
 
 
 def _has_checkpoint(setup: Setup, path: str) -> bool:
@@ -135,8 +123,6 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
             setup.daemon.wait_for_gang("finished", _upload_parts(setup, artifacts, records))
         return records
     parts = setup.daemon.wait_for_gang("listed") if is_gang else []
-    for directory in _earlier_files(setup, artifacts):
-        directory.close()
     dropped_returns, merged = {}, {}
     for name, path, *_ in artifacts:
         with _gathering(setup, name):

@@ -1,4 +1,4 @@
-"""Test on a real node that an artifact on a volume has no earlier run's files, and that a pod stores unsaved files."""
+"""Test on a real node that a pod fails with stale files on a volume, and that it stores unsaved files."""
 
 import re
 import sys
@@ -32,7 +32,7 @@ def main():
 
 
 @pytest.mark.timeout(450)
-def test_pods_move_an_earlier_runs_files_and_store_unsaved_ones(tmp_path: Path) -> None:
+def test_pods_notice_stale_files_and_store_unsaved_ones(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path, limit_s=400)
 
 
@@ -49,21 +49,20 @@ def main(directory: Path) -> None:
 
 
 def check_shards(client: ffd.Daemon, data: Path) -> None:
-    for count in (4, 2):
+    for count, state in ((4, "succeeded"), (2, "failed")):
         tasks = {
             name: {
                 "image": image,
                 "volumes": [{"claim": "data", "mount": "/data"}],
-                "run": f"mkdir -p /data/{name}; cd /data/{name}; touch $(seq {count})",
+                "run": f"mkdir -p /data/{name}; cd /data/{name}; echo | tee $(seq {count})",
                 "artifacts": {"s": {"path": f"/data/{name}", "store": name == "stored"}},
             }
             for name, image in (("plain", BUSYBOX), ("stored", PYTHON))
         }
-        run = client.submit({"name": "shards", "tasks": tasks}).wait(WAIT_S, check=True)
-        assert not run.doubts, run.doubts
+        run = client.submit({"name": "shards", "fail_fast": False, "tasks": tasks}).wait(WAIT_S)
+        assert [task.state for task in run.tasks.values()] == [state] * 2, run.logs()
     for name in ("plain", "stored"):
-        assert sorted(path.name for path in (data / name).iterdir()) == ["1", "2"], run.logs()
-        assert len(list(data.glob(f".ffd/earlier/shards.1-*/{name}/*"))) == 4
+        assert sorted(path.name for path in (data / name).iterdir()) == ["1", "2", "3", "4"]
 
 
 def check_unsaved_files(address: str, project: Path) -> None:

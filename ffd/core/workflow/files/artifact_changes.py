@@ -28,6 +28,8 @@ SHARED: Final = "shared"  # a field of an artifact's value: how many items had e
 # Prefixes of keys in `Item.warnings`.
 CHANGED: Final = "changed input "  # followed by the path
 DOUBTED: Final = "doubted artifact "  # followed by the name; the artifact has files from an attempt that failed
+EARLIER: Final = "earlier files in artifact "  # followed by the name; the program may have kept them on purpose
+STALE: Final = "stale files in artifact "  # followed by the name; the program has started over, so the task fails
 DIRECTORY_SUFFIXES: Final = ("", ".d", ".delta", ".lance", ".parquet", ".zarr")
 _COPY_INDEX: Final = re.compile(r"_\d+(?=__)")
 
@@ -61,6 +63,12 @@ def sharing_group(live: LiveWorkflow, task: LiveTask) -> str:
     if not is_copy and len(task.items) < 2:
         return ""
     return f"{_COPY_INDEX.sub('', name) if is_copy else name}.{task.row.since_round}"
+
+
+def sharing_count(live: LiveWorkflow, task: LiveTask) -> int:
+    """Return the number of items in the `sharing_group` of `task`, or 0 if other copies or later items may join it."""
+    is_copy = any(copy.is_repeated for copy in live.dag.enclosing.get(task.vertex.spec.name, ()))
+    return 0 if is_copy or task.vertex.producer else len(task.items)
 
 
 def note_changes(live: LiveWorkflow, attempt: AttemptId, warnings: Mapping[str, str] | None) -> None:

@@ -66,6 +66,7 @@ from ffd.plugins.runtime.staging import plan_variables, sharing_plan, wrap
 from ffd.plugins.support import tenant_policy
 from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings, local_host, uv_program
 from ffd.portable.checkpoint_dir import KEPT_SUFFIX, can_link
+from ffd.portable.checksums import CHECKSUMS_DIR
 from ffd.portable.keepalive import keepalive_env
 from ffd.portable.masker import KEY_NAMES
 from ffd.runner.artifacts import locate
@@ -78,7 +79,6 @@ SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
 RUN = "run"  # This cannot collide with task files, whose names always contain dots.
 STOP = ".stop"  # Suffix of the file that announces a stop. Its path is also the replica's marker (`processes.MARK`).
 PACKAGE = str(Path(__file__).parents[3])  # The directory of the `ffd` package.
-CHECKSUMS_DIR = "checksums"  # The directory of the records that `checksums` describes.
 
 
 class Prepared(msgspec.Struct, frozen=True):

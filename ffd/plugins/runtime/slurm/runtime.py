@@ -39,7 +39,6 @@ from ffd.plugins.runtime.local.files.file_copy import LocalFiles
 from ffd.plugins.runtime.local.files.secret_files import secret_warning
 from ffd.plugins.runtime.local.images import Images
 from ffd.plugins.runtime.local.mark_file import MarkFile
-from ffd.plugins.runtime.local.prepare import CHECKSUMS_DIR
 from ffd.plugins.runtime.local.runtime import FULL_ERRNOS, LocalRuntime
 from ffd.plugins.runtime.log_receiver import OffsetLogs
 from ffd.plugins.runtime.slurm import commands, layout, login_node, protocol
@@ -59,6 +58,7 @@ from ffd.plugins.support import workflow_directories
 from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
 from ffd.portable import checksums
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.checksums import CHECKSUMS_DIR
 
 RECONNECT_S = 3.0  # how long a new daemon waits for the workers of an earlier one
 SAMPLES_INTERVAL_S = 2.0

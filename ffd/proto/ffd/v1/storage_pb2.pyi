@@ -110,8 +110,20 @@ class RunFiles(_message.Message):
     project: str
     def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ..., volume_claim: _Optional[str] = ..., cleaned_claims: _Optional[_Iterable[str]] = ..., kept: _Optional[_Iterable[_Union[KeptOnClaim, _Mapping]]] = ..., project: _Optional[str] = ...) -> None: ...
 
+class StoredDirectory(_message.Message):
+    __slots__ = ("kind", "path", "size_bytes", "is_partial")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    path: str
+    size_bytes: int
+    is_partial: bool
+    def __init__(self, kind: _Optional[str] = ..., path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ...) -> None: ...
+
 class DiskUsage(_message.Message):
-    __slots__ = ("runs", "run_count", "size_bytes", "is_partial", "has_claims", "kept_bytes", "is_kept_partial")
+    __slots__ = ("runs", "run_count", "size_bytes", "is_partial", "has_claims", "kept_bytes", "is_kept_partial", "directories")
     RUNS_FIELD_NUMBER: _ClassVar[int]
     RUN_COUNT_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +131,7 @@ class DiskUsage(_message.Message):
     HAS_CLAIMS_FIELD_NUMBER: _ClassVar[int]
     KEPT_BYTES_FIELD_NUMBER: _ClassVar[int]
     IS_KEPT_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     runs: _containers.RepeatedCompositeFieldContainer[RunFiles]
     run_count: int
     size_bytes: int
@@ -126,4 +139,5 @@ class DiskUsage(_message.Message):
     has_claims: bool
     kept_bytes: int
     is_kept_partial: bool
-    def __init__(self, runs: _Optional[_Iterable[_Union[RunFiles, _Mapping]]] = ..., run_count: _Optional[int] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ..., has_claims: _Optional[bool] = ..., kept_bytes: _Optional[int] = ..., is_kept_partial: _Optional[bool] = ...) -> None: ...
+    directories: _containers.RepeatedCompositeFieldContainer[StoredDirectory]
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunFiles, _Mapping]]] = ..., run_count: _Optional[int] = ..., size_bytes: _Optional[int] = ..., is_partial: _Optional[bool] = ..., has_claims: _Optional[bool] = ..., kept_bytes: _Optional[int] = ..., is_kept_partial: _Optional[bool] = ..., directories: _Optional[_Iterable[_Union[StoredDirectory, _Mapping]]] = ...) -> None: ...

@@ -16,17 +16,6 @@ class Input(TypedDict):
     may_be_missing: bool
 
 
-class Directory(TypedDict):
-    """What is needed to move aside an earlier run's files. `ffd.core.effects.ArtifactDirectory` has the details."""
-
-    key: str
-    work: str
-    opening: str
-    mode: str
-    mentions: list[str]
-    versions: str
-
-
 class ArtifactPlan(TypedDict, total=False):
     volumes: list[str] | None  # the directories that outlive a pod, or None if all directories outlive the task
     records: str  # without `volumes`, the directory of the records about artifacts; each volume has its own
@@ -42,13 +31,14 @@ class ArtifactPlan(TypedDict, total=False):
 
     places: dict[str, list[str]]  # artifact name -> its path or URI, split at its variables
     work_digest: str  # a hash of the item's work, to tell whether an earlier run did the same
-    directories: dict[str, Directory]  # by artifact name
+    command: str  # if an artifact may be a lasting directory, the text that names the files which the work uses
 
     ranks: int  # the number of replicas that must finish before rank 0 registers the artifacts
     gang_dir: str  # a directory for this attempt alone, which all of its replicas can access, or ""
     private_root: str  # the parent of the other ranks' private directories, or "" if those end with their replicas
 
     sharing_group: str  # identifies the items that may fill a directory together
+    sharing_count: int  # their number, or 0 if it is unknown
     shared_names: list[str]  # the artifacts that they may fill
     items_dir: str  # where the run's items leave their marks, or "" for a directory among the records
 

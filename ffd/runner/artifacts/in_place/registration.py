@@ -9,8 +9,7 @@ from ffd.portable.checkpoint_dir import is_kept
 from ffd.portable.checksums import Listing, delete_record
 from ffd.portable.notices import notice
 from ffd.portable.report_lines import Artifact, Record
-from ffd.runner.artifacts.earlier_files import EarlierFiles
-from ffd.runner.artifacts.earlier_runs import compare_runs
+from ffd.runner.artifacts.earlier_runs import EarlierRuns
 from ffd.runner.artifacts.in_place.gang import join_gang
 from ffd.runner.artifacts.in_place.replica import FIRST_READ, ArtifactFault, Replica, is_artifact
 from ffd.runner.artifacts.in_place.shared_directory import SharedDirectory
@@ -25,18 +24,13 @@ class Registration:
         self._replica = replica
         self._uris = {name: place for name, place in places.items() if "://" in place}
         paths = {name: place for name, place in places.items() if name not in self._uris}
-        self._earlier_files = {
-            name: EarlierFiles(replica.records_of(path) or "", path, replica.plan["directories"][name], replica.env)
-            for name, path in paths.items()
-            if name in replica.plan["directories"]
-        }
-        for directory in self._earlier_files.values():
-            directory.open()
         if replica.rank != 0 and replica.plan["ranks"] > 1:  # Rank 0 may never start.
             for path in paths.values():
                 mark_open(path, replica.record_of(path) + OPEN, replica.env)
         self.gang = join_gang(replica, paths)
         self._artifacts = [_Artifact(replica, name, path) for name, path in paths.items() if replica.rank == 0]
+        work, command = replica.plan["work_digest"], replica.plan["command"]
+        self._histories = {each.name: EarlierRuns(each.leftovers, work, command) for each in self._artifacts}
 
     def finish(self) -> None:
         """Do this replica's part after its program has succeeded. May raise `ArtifactFault`."""
@@ -47,11 +41,12 @@ class Registration:
             return
         if self.gang:
             self.gang.merge_copies()
-        restored = [name for name, directory in self._earlier_files.items() if directory.close()]
+        for history in self._histories.values():
+            history.stop()
         for artifact in self._artifacts:
             # Another rank may write the artifact before rank 0 starts, so a gang cannot tell that it is old.
-            is_untouched = artifact.name in restored or (not self.gang and artifact.is_untouched())
-            replica.report(artifact.register(is_untouched))
+            is_untouched = not self.gang and artifact.is_untouched()
+            replica.report(artifact.register(self._histories[artifact.name], is_untouched))
         records: list[Record] = [Artifact(name, None, "", uri) for name, uri in self._uris.items()]
         for artifact in self._artifacts:
             records += artifact.leftovers.finish(artifact.name)
@@ -84,7 +79,7 @@ class _Artifact:
     def is_untouched(self) -> bool:
         return self._initial is not None and self._initial == self._fingerprint()
 
-    def register(self, is_untouched: bool) -> list[Record]:
+    def register(self, history: EarlierRuns, is_untouched: bool) -> list[Record]:
         """Return the artifact's record and its warnings."""
         replica, name, path = self._replica, self.name, self._path
         if not is_artifact(path):
@@ -100,9 +95,10 @@ class _Artifact:
         # A resumed attempt may find the artifact finished in its checkpoint directory.
         is_resumed = replica.env.get("FFD_ATTEMPT", "1") != "1" and self.leftovers.is_checkpoint()
         is_old = is_untouched and not (has_company or is_resumed or is_kept(path))
-        warnings += compare_runs(
-            name, self.leftovers, replica.plan["work_digest"], checksum.sha256, is_old, has_company
-        )
+        warnings += history.compare(name, checksum.sha256, is_old, has_company)
+        if has_company and self._shared and (filled := self._shared.filled()):
+            all_items = EarlierRuns(self.leftovers, filled.work, replica.plan["command"], filled.items_count)
+            warnings += all_items.compare(name, checksum.sha256, is_untouched=False, started_ns=filled.started_ns)
         return [Artifact(name, checksum.size, checksum.sha256, path), *warnings]
 
     def _fingerprint(self) -> str | None:

@@ -12,7 +12,7 @@ Nothing says which process wrote a file, so items count as overwriting each othe
 That misses some overwrites by items that run at the same time, so those get a warning. These are the marks:
 
     ITEM.open, ITEM.began         it has ever started (see `leftovers`); when its latest attempt started
-    ITEM.done, ITEM.N.ended       that attempt has ended; attempt N has ended
+    ITEM.done, ITEM.N.ended       that attempt has ended, with this work; attempt N has ended
     ITEM.wrote, ITEM.alone        files changed while it ran; their checksums, if no other item was running at its end
     last, last.by                 the same checksums for the item that ended last; that item
     overlap                       items have run at the same time
@@ -23,11 +23,21 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from hashlib import sha256
+from typing import NamedTuple
 
 from ffd.portable.checksums import Checksum, Listing, delete_record, parse_line
 from ffd.portable.report_lines import Record, SharedArtifact, TaskWarning
 from ffd.runner.artifacts.in_place.replica import ArtifactFault, Replica
 from ffd.runner.artifacts.leftovers import OPEN
+
+
+class Filled(NamedTuple):
+    """A directory that all items of a fan-out have filled."""
+
+    work: str  # a digest of their commands
+    items_count: int
+    started_ns: int  # when the first one started
 
 
 class SharedDirectory:
@@ -43,6 +53,7 @@ class SharedDirectory:
         self._group = f"{items_dir}/{plan['sharing_group']}.{digest}"
         self._item = f"{self._group}/{env['FFD_TASK']}.{env['FFD_ITEM']}"
         self._last = f"{self._group}/last"
+        self._done: list[str] = []  # the marks of the items that had ended before the checksum
         self.item_record = self._item + OPEN
 
     def mark_start(self) -> None:
@@ -58,6 +69,16 @@ class SharedDirectory:
     def has_company(self) -> bool:
         return len(self._marks(OPEN)) > 1
 
+    def filled(self) -> Filled | None:
+        """Describe the fan-out if `finish` has found that all of its items have ended in this directory."""
+        done = self._done
+        if done and len(done) == self._replica.plan["sharing_count"]:
+            commands = sorted(line for mark in done for line in _read(mark))
+            with suppress(OSError):
+                started_ns = min(os.stat(mark).st_mtime_ns for mark in self._marks(OPEN))
+                return Filled(sha256("".join(commands).encode()).hexdigest(), len(done), started_ns)
+        return None
+
     def finish(self) -> tuple[Checksum, list[Record]]:
         """Mark the item's end, and return the checksum and further records. May raise `ArtifactFault`."""
         replica, name, path = self._replica, self._name, self._path
@@ -72,11 +93,11 @@ class SharedDirectory:
         if self._has_newer_file():
             _write(f"{self._item}.wrote")
         _write(f"{self._item}.{replica.env['FFD_ATTEMPT']}.ended")
-        _write(f"{self._item}.done")
+        _write(f"{self._item}.done", [replica.plan["work_digest"].partition(".")[0]])
         ended_count = len(self._marks(".ended"))
-        done_count = len(self._marks(".done"))
+        self._done = self._marks(".done")
         checksum = replica.measure(name, path, None)
-        is_last = len(self._marks(OPEN)) <= done_count
+        is_last = len(self._marks(OPEN)) <= len(self._done)
         if is_last and not checksum.sha256:  # No other item can be the reason.
             checksum = replica.measure(name, path, "unsummed")
         if self.has_company():

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 import anyio.to_thread
 
 from ffd.core.effects import Artifact
-from ffd.plugins.runtime.local.prepare import CHECKSUMS_DIR
 from ffd.plugins.support import workflow_directories
 from ffd.portable import checksums
+from ffd.portable.checksums import CHECKSUMS_DIR
 
 
 async def find_stale_in_thread(runs_dir: str, workflow: int, artifacts: Sequence[Artifact]) -> tuple[Artifact, ...]:

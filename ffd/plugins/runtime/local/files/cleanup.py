@@ -6,8 +6,8 @@ import os
 import anyio.to_thread
 
 from ffd.plugins.runtime.local.files.inline_files import WRITTEN_DIR
-from ffd.plugins.runtime.local.prepare import CHECKSUMS_DIR
 from ffd.portable import checksums
+from ffd.portable.checksums import CHECKSUMS_DIR
 
 SUFFIXES = (".script", ".with.json")
 KEPT_BYTES = 4096  # Deleting a smaller file frees little, and slows down later file creation on some file systems.
