@@ -9,6 +9,7 @@ BENCHES = (
     "fanout",  # 1 -> 1000 -> 1 real processes, 4 at a time. Like `chain`, it includes Ray and HyperQueue.
     "python_tasks",  # Tasks with `code`, `metrics` or `call`, and Metaflow. `python_tasks 10 1 20` is smaller.
     "artifacts",  # Tasks that read or register artifacts in place, against the same tasks without them.
+    "nightly_model",  # The disk space of 400 runs that each replace a 1 MB model. `nightly_model 40` runs 40.
     "noop",  # 1 -> 5000 -> 1 no-op tasks on the virtual runtime.
     "diamonds",  # 300 workflows of 4 no-op tasks, submitted concurrently over gRPC.
     "computed_copies",  # 1,000 copies of a sub-workflow for a computed list. `computed_copies 1` runs one round.

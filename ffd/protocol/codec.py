@@ -155,6 +155,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     CacheDropped: storage_pb2.CacheDropped,
     disk_shapes.KeptOnClaim: storage_pb2.KeptOnClaim,
     disk_shapes.RunFiles: storage_pb2.RunFiles,
+    disk_shapes.StoredDirectory: storage_pb2.StoredDirectory,
     disk_shapes.DiskUsage: storage_pb2.DiskUsage,
     series_shapes.Series: series_pb2.Series,
     series_shapes.SeriesPage: series_pb2.SeriesPage,

@@ -125,6 +125,7 @@ def shards_run(run: int, names: list[str]) -> Attempt:
     """Return an attempt with its own work, before which 0.12.0 moves the earlier run's files."""
     script = "mkdir -p out; " + "; ".join(f"echo {run} > 'out/{name}'" for name in names)
     env = {"FFD_RUN": f"w.{run}", "FFD_WORKFLOW": str(run), "FFD_TASK": "t", "FFD_ITEM": "0", "FFD_ATTEMPT": "1"}
+    env["FFD_RANK"] = "0"
     return Attempt(script, f"command{run}.inputs", {"out": ["0" * 32, str(run), f"{run}.1", "alone"]}, "", env)
 
 

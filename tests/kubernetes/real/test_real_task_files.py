@@ -60,7 +60,7 @@ def check_shards(client: ffd.Daemon, data: Path) -> None:
             for name, image in (("plain", BUSYBOX), ("stored", PYTHON))
         }
         run = client.submit({"name": "shards", "fail_fast": False, "tasks": tasks}).wait(WAIT_S)
-        assert [task.state for task in run.tasks.values()] == [state] * 2, run.logs()
+        assert [run[name].state for name in tasks] == [state] * 2, run.logs()
     for name in ("plain", "stored"):
         assert sorted(path.name for path in (data / name).iterdir()) == ["1", "2", "3", "4"]
 
