@@ -294,7 +294,7 @@ class SubmittedSources:
         """
         attempt = launch.attempt
         live = self._state.workflows.get(attempt.workflow)
-        is_started = (current := self._state.current(attempt)) is not None and current[3].running_at_ms
+        is_started = self._is_running(attempt)
         view = self.for_task(live, None if is_started else attempt) if live and attempt.task in live.tasks else None
         if live is None or view is None or (launch.staging and launch.staging.shell):  # A shell is for editing.
             return launch, []
@@ -331,6 +331,12 @@ class SubmittedSources:
         if len(run.entry.copies) > copies_count:
             self._save(attempt.workflow, run.entry)
         return prepared or launch, unread
+
+    def _is_running(self, attempt: AttemptId) -> bool:
+        if (current := self._state.current(attempt)) is None:
+            return False
+        _, _, _, running = current
+        return bool(running.running_at_ms)
 
     def _compare(
         self, run: _Run, view: TaskView, launch: Launch, named: Sequence[SubmittedFile], ended: Mapping[str, bool]
@@ -387,9 +393,10 @@ class SubmittedSources:
         outcomes = {}
         for report in reports:
             if self.is_launched(report.attempt) and (current := self._state.current(report.attempt)):
+                _, _, _, running = current
                 ranks = self._launched[report.attempt.workflow][report.attempt]
-                ranks |= {report.rank, *current[3].exited}
-                if len(ranks) >= len(current[3].places):
+                ranks |= {report.rank, *running.exited}
+                if len(ranks) >= len(running.places):
                     outcomes[report.attempt] = report.exit_code == 0 and not report.signal
         attempt = next(iter(outcomes), None)
         view = self.for_task(self._state.workflows[attempt.workflow]) if attempt else None
