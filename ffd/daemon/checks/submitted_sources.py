@@ -257,18 +257,17 @@ class SubmittedSources:
         run = self._runs.get(live.row.id)
         if run is None or not run.stored.packs:
             return None
-        view = self._view(live.row, run.stored, run.entry.submissions[-1])
-        view.outputs = _outputs(run, live)
+        view = self._view(live.row, run.stored, run.entry.submissions[-1], _outputs(run, live))
         if not run.stored.has_index and (live.row.first_attempt_at_ms or live.row.after_runs):
             view.source_suffixes = CODE_SUFFIXES  # Tasks of 0.12.0 have made no scans, and may have written settings.
         elif all(attempt == launching for attempt in self._launched.get(live.row.id, ())):
             view.may_be_written = partial(_is_new, run.earlier)
         return view
 
-    def _view(self, row: Workflow, stored: StoredSet, submission: Submission) -> TaskView:
+    def _view(self, row: Workflow, stored: StoredSet, submission: Submission, outputs: Iterable[str] = ()) -> TaskView:
         activity = Activity(attempt_scans.activity_directory(stored.store, row.base_dir))
         runs = [str(row.id), *(str(each.workflow) for each in row.after_runs)]
-        return TaskView(stored, submission.read_at_ns, activity, runs, CODE_SUFFIXES, WATCHED_SUFFIXES)
+        return TaskView(stored, submission.read_at_ns, activity, runs, CODE_SUFFIXES, WATCHED_SUFFIXES, outputs)
 
     def is_unreadable(self, unread: Sequence[str]) -> bool:
         """Return whether the stored text itself is among the paths that `prepare` could not read."""

@@ -15,6 +15,7 @@ import os
 import shutil
 import subprocess
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
 from threading import Thread
@@ -43,6 +44,7 @@ class Program(msgspec.Struct, forbid_unknown_fields=True):
         during, after: These print further results while the job is in `gate.pause`, and after its end.
         again: A later run of the command in a terminal must get the edit.
         has_dated_files: The names of its outputs differ from run to run.
+        known_fault: The wrong verdict that an edit can still cause.
     """
 
     command: str
@@ -57,6 +59,7 @@ class Program(msgspec.Struct, forbid_unknown_fields=True):
     after: str = ""
     again: bool = False
     has_dated_files: bool = False
+    known_fault: str = ""
 
     def situations(self) -> list[str]:
         uses_gate = self.peer or self.during
@@ -83,9 +86,8 @@ def install_gate(programs: Path) -> None:
 
 
 def plain_environment(directory: Path) -> Path:
-    """Create a Python environment with only `gate`, and return the directory of its programs."""
+    """Create a Python environment with no packages, and return the directory of its programs."""
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", directory], check=True)
-    install_gate(directory / "bin")
     return directory / "bin"
 
 
@@ -113,6 +115,12 @@ class Comparison:
 
     def ffd(self, *words: object) -> str:
         return self._ffd(*words, cwd=self.root)
+
+    def check(self, situations: list[str]) -> None:
+        for situation in situations:
+            verdict, got = self.verdict(situation)
+            allowed = ["right"] if situation == "none" else ["right", "refused", "skipped", self.program.known_fault]
+            assert verdict in allowed, (situation, got, self.submitted)
 
     def verdict(self, situation: str) -> tuple[str, Outcome | None]:
         """Return `right`, `refused` for a clear failure, `skipped` if the edit had no moment, or else what is wrong."""
@@ -197,7 +205,7 @@ def _results(text: str) -> list[str]:
     ]
 
 
-class _Gated:
+class _Gated(ABC):
     """A run of the program, which can stop at a point of `gate`."""
 
     def __init__(self, comparison: Comparison, name: str) -> None:
@@ -205,8 +213,8 @@ class _Gated:
         self.gate = comparison.home / f"gate-{name}"
         self.waiting = self.gate.with_suffix(".waiting")
 
-    def has_ended(self) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def has_ended(self) -> bool: ...
 
     def reaches_gate(self) -> bool:
         eventually(lambda: self.waiting.exists() or self.has_ended(), timeout_s=WAIT_S)
