@@ -17,9 +17,10 @@ from contextlib import suppress
 from itertools import islice
 
 from ffd.host.file_changes.stalls import visit
+from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
 from ffd.portable.credential_files import is_credential
-from ffd.sdk.snapshots.tree import GITIGNORE, MARKERS, home_directory, is_inside, repository_of
+from ffd.portable.project_dirs import MARKERS, home_directory, repository_of
 
 SOURCE_FILES_COUNT = 20_000  # code and settings
 OTHER_FILES_COUNT = 2_000
@@ -126,7 +127,7 @@ class Selection:
             elif len(entries) > DATA_SET_COUNT:
                 return []
         names = {entry.name for entry in entries}
-        self._has_rules |= GITIGNORE in names
+        self._has_rules |= ".gitignore" in names
         if directory == self._own:
             return [entry for entry in entries if is_start and entry.name.endswith(SOURCE_SUFFIXES)]
         return entries if is_start or names.isdisjoint(MARKERS) else []

@@ -32,6 +32,7 @@ from typing import Literal, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
+from ffd.portable.project_dirs import MARKERS, home_directory, repository_of
 from ffd.sdk.snapshots.archive import DOCUMENTS, FILES_COUNT
 
 DEFAULT_BYTES = 64 << 20  # the default of `limits.code_bytes`
@@ -48,11 +49,6 @@ LEFT_OUT = {
 }
 PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
 SCRIPT_SUFFIXES = (".py", ".sh")
-MARKERS = {  # a directory that contains one of these names is left out
-    "pyvenv.cfg": "a virtual environment",
-    "conda-meta": "a conda environment",
-    "ffd.db": "a daemon's state directory",
-}
 ADDED_LIST = ".ffd/added"  # the workflow files that `ffd code get` wrote beside a snapshot's files, one on each line
 RESTORED_LIST = ".ffd/restored"  # the files of that snapshot, in the same form, if it has a .gitignore
 LIST_BYTES = 64 << 20  # of either list
@@ -377,10 +373,6 @@ def read_error(root: str, error: OSError) -> Refusal:
     return Refusal(f"cannot read {path} for the code snapshot of {root}: {error.strerror}", field="code", hint=hint)
 
 
-def home_directory() -> str:
-    return os.path.realpath(os.path.expanduser("~"))
-
-
 def is_inside(path: str, directory: str) -> bool:
     """Return whether `path` is `directory` or is below it. Both must be real, absolute paths."""
     return os.path.commonpath((path, directory)) == directory
@@ -405,15 +397,6 @@ def _parents(paths: Iterable[str]) -> set[str]:
 
 
 # ------------------------------------------------------------------------------------------------------------------ git
-
-
-def repository_of(directory: str) -> str:
-    """Return the root of the git repository that contains the absolute path `directory`, or ""."""
-    while not os.path.lexists(os.path.join(directory, ".git")):
-        if directory == os.path.dirname(directory):
-            return ""
-        directory = os.path.dirname(directory)
-    return directory
 
 
 def _known_to_git(directory: str, prefix: str) -> set[str] | None:

@@ -6,7 +6,8 @@ import os
 import re
 from collections.abc import Iterator, Sequence
 
-from ffd.sdk.snapshots.tree import LISTED_COUNT, Tree, repository_of
+from ffd.portable.project_dirs import repository_of
+from ffd.sdk.snapshots.tree import LISTED_COUNT, Tree
 
 LFS_START = "version https://git-lfs.github.com/spec/"
 LFS_SIZES = range(120, 400)  # the sizes of a pointer file, in bytes

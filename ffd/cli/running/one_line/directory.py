@@ -32,7 +32,8 @@ from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.portable.job_quoting import PLACEHOLDER, shell_word
 from ffd.portable.program_files import program_files, read_file
-from ffd.sdk.snapshots.tree import Tree, home_directory, is_inside, repository_of
+from ffd.portable.project_dirs import home_directory, repository_of
+from ffd.sdk.snapshots.tree import Tree, is_inside
 from ffd.sdk.snapshots.upload import select_tree
 
 DATA_NAMES = ("data", "dataset", "datasets")
