@@ -4,7 +4,9 @@ The other methods are defined in mixins in the other modules of this package.
 """
 
 import builtins
+import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Self
 
 from ffd.client.cluster_client import ClusterCalls, new_key
@@ -28,6 +30,7 @@ from ffd.core.commands import Done, Restarted, Tagged
 from ffd.core.model import AttemptId
 from ffd.core.pages import Explain, InputPage, ItemPage, RetryPage, TaskPage, WorkflowPage
 from ffd.errors import FfdError, Unavailable
+from ffd.portable.credential_files import keys_among, refuse_visible_keys
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.address import found_address, parse_address
@@ -236,7 +239,7 @@ class Client(
             from_run: A run to repeat, with its file, code, parameters and Python packages, except for what the other
                 arguments change. `source` is then optional.
             here: Whether the repeat of a run without a code snapshot runs in `base_dir`.
-            keep_checkpoints: Whether a repeat may resume from the checkpoints of `from_run`, and replace them.
+            keep_checkpoints: Whether tasks may resume from the checkpoints of an earlier run, and replace them.
             command: For the repeat of a one-line job, the command that replaces the job's. It is quoted as for a shell.
             secrets: The value of each secret that the workflow file expects from `@submitter`, by variable.
 
@@ -332,8 +335,15 @@ class Client(
             for entry in reply.entries
         ]
 
+    @cached_property
+    def _terminal_keys(self) -> dict[str, str]:
+        return keys_among(os.environ)
+
     def _submit_request(self, submission: Submission) -> pb.SubmitRequest:
-        """Build a submit request with every field set except `source`."""
+        """Build a submit request with every field set except `source`. Raise `Refusal` if it would show a key."""
+        values = encode_json([submission.params, submission.params_text, submission.command, submission.labels])
+        texts = (submission.source, *submission.documents.values(), values)
+        refuse_visible_keys(texts, self._terminal_keys | keys_among(submission.secrets))
         return pb.SubmitRequest(
             filename=submission.filename,
             format=submission.format,

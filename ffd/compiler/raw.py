@@ -415,7 +415,7 @@ class RawCheckpoint(Raw, frozen=True, gc=False):
     path: str | UnsetType = UNSET
     """The directory in which the program saves its checkpoints, such as `out`. Its files outlive the attempt, even if
     the rest of the working directory does not, and all replicas share them. If the path is relative and the task has a
-    private working directory, the code snapshot, `inputs` and `files` provide only its initial content. On Kubernetes,
+    private working directory, `inputs`, `files` and `code.include` provide only its initial content. On Kubernetes,
     a relative path needs `kubernetes.checkpoint_claim`, unless `workdir` is on a volume. If a fan-out has a path such
     as `$FFD_RUN_DIR/out` that no other field mentions, each item gets its own `$FFD_CHECKPOINT_DIR` instead. The local
     runtime and Slurm then link a successful item's files into `out`, where only one file of each name appears. See

@@ -85,6 +85,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     is_python_task: bool = False  # it calls a function of a Python workflow (see `runner.function_files`)
     implicit_artifact: str = ""  # the name in `stored` that ffd added to a one-line job, which need not write any file
     stores_unsaved: bool = False  # with `is_python_task`, a pod stores the files that the function did not return
+    submit_dir: str = ""  # with `code`, the user's directory, whose `.env` files have keys to mask
 
     @property
     def is_private(self) -> bool:

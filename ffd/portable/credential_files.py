@@ -1,4 +1,4 @@
-"""Recognize the files and directories that hold credentials.
+"""Recognize the files, directories and variables that hold credentials.
 
 Everyone who can read a project can download its uploads. Code snapshots, local input directories and a shell's saved
 files therefore omit the `CREDENTIAL_NAMES` at any depth. A name such as `train.env` or `ca.pem` proves nothing, so for
@@ -10,6 +10,11 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from ffd.errors import Refusal
+from ffd.portable.masker import spellings
 
 ENV_FILES = ".env*"
 CREDENTIAL_NAMES = (
@@ -34,12 +39,17 @@ CREDENTIAL_NAMES = (
 )
 SETTINGS_SUFFIXES = (".env", ".npmrc")
 SETTINGS_BYTES = 1 << 20  # how much of such a file is searched
+ENV_FILES_COUNT = 20  # the files of one directory whose keys are masked
 PRIVATE_KEY_SUFFIXES = (".json", ".key", ".pem")
 PRIVATE_KEY_BYTES = 16 << 10  # A larger file is taken for data.
 _CREDENTIAL_NAME = re.compile("|".join(map(fnmatch.translate, CREDENTIAL_NAMES)))
 # A PEM file, or the key of a Google service account
 _PRIVATE_KEY = re.compile(r'(?:^|"private_key": *")-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----', re.MULTILINE)
-_ASSIGNMENT = re.compile(r"""^[ \t]*(?:export[ \t]+)?([\w./:@-]+)[ \t]*=[ \t]*["']?([^\s"']+)""", re.MULTILINE)
+_ASSIGNMENT = re.compile(
+    r"""^[ \t]*(?:export[ \t]+)?([\w./:@-]+)[ \t]*=[ \t]*(?:"([^"]*)"|'([^']*)'|["']?([^\s"']+))""",
+    re.MULTILINE,
+)
+_ORDINARY_TEXT = re.compile(r"\D{,15}|\d{,15}")  # A command may have `postgres` or `123456` for another reason.
 # These follow `core.key_variables.is_key`, which the standalone SDK cannot import. `_auth` is npm's.
 _KEY_SETTING = re.compile(
     r"(?:API[_-]?KEY|SECRET|PASSWORD|PASSWD|PASSPHRASE)[_-]?\d{0,3} .{6}"
@@ -73,13 +83,54 @@ def key_set_in(path: str) -> str:
     """
     if not path.endswith(SETTINGS_SUFFIXES):
         return ""
-    for match in _ASSIGNMENT.finditer(_read(path, SETTINGS_BYTES)):
-        name, value = match.groups()
-        if value.startswith(("$", "<", "#")):
-            continue
-        if _KEY_SETTING.search(f"{name} {value}") or _URL_LOGIN.search(value):
-            return name
-    return ""
+    return next((name for name, value in _settings(path) if _is_key(name, value.split()[0])), "")
+
+
+def env_file_keys(directories: Iterable[str]) -> set[str]:
+    """Return the keys in the `.env*` and `*.env` files of these directories, and in the `.env` of each parent."""
+    paths = set()
+    for directory in directories:
+        with suppress(OSError):
+            names = [name for name in os.listdir(directory) if name.startswith(".env") or name.endswith(".env")]
+            paths.update(os.path.join(directory, name) for name in sorted(names)[:ENV_FILES_COUNT])
+        while directory != os.path.dirname(directory):  # python-dotenv searches the parents too.
+            directory = os.path.dirname(directory)
+            paths.add(os.path.join(directory, ".env"))
+    return {value for path in paths for name, value in _settings(path) if _is_key(name, value)}
+
+
+def keys_among(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables with a key that no command should contain. `SSH_KEY=/home/ana/key` only locates one."""
+    return {
+        name: value
+        for name, value in variables.items()
+        if _is_key(name, value) and not (_ORDINARY_TEXT.fullmatch(value) or "\n" in value or os.path.exists(value))
+    }
+
+
+def refuse_visible_keys(texts: Iterable[bytes], keys: Mapping[str, str]) -> None:
+    """Raise `Refusal` if one of the `texts` of a submission, which colleagues can read, has one of the `keys`."""
+    text = b"\0".join(texts) if keys else b""
+    for name, value in keys.items():
+        if any(form in text for form in spellings(value)):
+            raise Refusal(
+                f"the command, workflow file or parameters contain the value of {name}, which every reader would see",
+                hint=f"pass it with --env {name}, and let the task read it, as in `sh -c 'train \"${name}\"'`; "
+                f"if it is no key, unset {name}",
+            )
+
+
+def _settings(path: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the unquoted value of each assignment in a file, except references and placeholders."""
+    for name, *values in _ASSIGNMENT.findall(_read(path, SETTINGS_BYTES)):
+        value = "".join(values).strip()
+        if value and not value.startswith(("$", "<", "#")):
+            yield name, value
+
+
+def _is_key(name: str, value: str) -> bool:
+    setting = f"{name} {'_'.join(value.split())}"  # Without spaces, no word of the value can pass for a name.
+    return bool(_KEY_SETTING.search(setting) or _URL_LOGIN.search(value))
 
 
 def has_credentials(path: str) -> bool:
@@ -93,6 +144,6 @@ def _read(path: str, size_bytes: int) -> str:
         return ""
     try:
         with open(path, "rb") as file:
-            return file.read(size_bytes).decode("latin-1").removeprefix("\xef\xbb\xbf")
+            return file.read(size_bytes).decode("utf-8-sig", errors="replace")
     except OSError:
         return ""

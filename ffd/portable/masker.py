@@ -14,11 +14,12 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
 from functools import cached_property, lru_cache
 
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
 KEY_NAMES = "_FFD_KEY_NAMES"  # This variable lists the inherited variables that hold keys, such as HF_TOKEN.
+FILE_KEYS = "_FFD_FILE_KEYS"  # This variable has the keys of the task's `.env` files, one on each line.
 LOG_MASK = b"***"
 OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Must match `outputs.SECRET_MASK`.
 # A secret that is a short word, such as `research`, also occurs in ordinary values such as `/data/research/x`. In an
@@ -70,6 +71,11 @@ def secret_values(env: Mapping[str, str]) -> list[str]:
 def inherited_keys(env: Mapping[str, str]) -> list[str]:
     """Return the values of the variables that `KEY_NAMES` lists. They are masked in the log, but not in outputs."""
     return [env[name] for name in env.get(KEY_NAMES, "").split(",") if name in env]
+
+
+def take_file_keys(env: MutableMapping[str, str]) -> list[str]:
+    """Remove `FILE_KEYS` from `env`, so that the program does not get them, and return them to be masked in the log."""
+    return env.pop(FILE_KEYS, "").splitlines()
 
 
 def log_masker(values: Sequence[str], token: str = "") -> Masker:

@@ -47,7 +47,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
         from_run: A run to repeat. The new run gets its file, code, parameters and Python packages, except for what the
             other fields change. If `source` is empty, the run's stored file is used.
         here: Whether the repeat of a run without a code snapshot runs in `base_dir`, with the files that are there now.
-        keep_checkpoints: Whether a repeat may resume from the checkpoints of `from_run`, and replace them.
+        keep_checkpoints: Whether tasks may resume from the checkpoints of an earlier run, and replace them.
         command: For the repeat of a one-line job, the command that replaces the job's. It is quoted as for a shell.
         secrets: The value of each secret that the workflow file expects from `@submitter`, by variable.
     """

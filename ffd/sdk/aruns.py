@@ -56,22 +56,25 @@ def connect(
     no_cache: bool = False,
     code: str | os.PathLike[str] = "",
     state: str | os.PathLike[str] = "",
+    keep_checkpoints: bool = False,
 ) -> Daemon:
     """Create an asyncio client for a specific daemon. See `ffd.connect` for the arguments.
 
     The connection is opened on the first request, so call this function without `await`.
     """
     calls = private_calls(state, address, project) if state else calls_to(address, token, project)
-    return Daemon(calls, no_cache, code)
+    return Daemon(calls, no_cache, code, keep_checkpoints)
 
 
 class Daemon:
     """An asyncio client for one daemon. Use `ffd.aio.connect` to create it."""
 
-    def __init__(self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "") -> None:
+    def __init__(
+        self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "", keep_checkpoints: bool = False
+    ) -> None:
         self._calls = calls
-        self._no_cache = no_cache
-        self._code = os.path.abspath(code) if code else ""
+        code = os.path.abspath(code) if code else ""
+        self._options = run_calls.SubmitOptions(bool(no_cache), code, bool(keep_checkpoints))
 
     async def submit(
         self,
@@ -85,11 +88,8 @@ class Daemon:
     ) -> Run:
         """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
         all_params = {**(params or {}), **more_params}
-        return Run(
-            await join(
-                run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache, self._code)
-            )
-        )
+        call = run_calls.submit(self._calls, source, all_params, project, priority, labels, self._options)
+        return Run(await join(call))
 
     async def notify(self, *, mine: bool = False, on: str | Sequence[str] | None = None) -> dict[str, Any]:
         """Return your address, wishes and latest message. With `mine`, first ask for messages about all your runs.

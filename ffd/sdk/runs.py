@@ -94,6 +94,7 @@ def connect(
     no_cache: bool = False,
     code: str | os.PathLike[str] = "",
     state: str | os.PathLike[str] = "",
+    keep_checkpoints: bool = False,
 ) -> Daemon:
     """Create a client for a specific daemon. The connection is opened on the first request.
 
@@ -106,12 +107,13 @@ def connect(
         no_cache: If true, workflows submitted through this client run every task instead of using cached results.
         code: A directory to send with each workflow submitted through this client, in place of the workflow's `code`.
         state: A state directory of its own, as for a test. The configured address and context are then ignored.
+        keep_checkpoints: If true, its workflows may resume from the checkpoints of a run with other parameters.
 
     Raises:
         Refusal: If the address or token is malformed.
     """
     calls = private_calls(state, address, project) if state else calls_to(address, token, project)
-    return Daemon(calls, no_cache, code)
+    return Daemon(calls, no_cache, code, keep_checkpoints)
 
 
 def _refuse_during_import(source: Source) -> None:
@@ -128,10 +130,12 @@ def _refuse_during_import(source: Source) -> None:
 class Daemon:
     """A client for one daemon. Use `ffd.connect` to create it."""
 
-    def __init__(self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "") -> None:
+    def __init__(
+        self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "", keep_checkpoints: bool = False
+    ) -> None:
         self._calls = calls
-        self._no_cache = no_cache
-        self._code = os.path.abspath(code) if code else ""
+        code = os.path.abspath(code) if code else ""
+        self._options = run_calls.SubmitOptions(bool(no_cache), code, bool(keep_checkpoints))
 
     def __repr__(self) -> str:
         return f"<ffd daemon at {self._calls.address}>"
@@ -148,11 +152,8 @@ class Daemon:
     ) -> Run:
         """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
         all_params = {**(params or {}), **more_params}
-        return Run(
-            wait(
-                run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache, self._code)
-            )
-        )
+        call = run_calls.submit(self._calls, source, all_params, project, priority, labels, self._options)
+        return Run(wait(call))
 
     def execute(self, source: Source, /, *, params: Mapping[str, Any] | None = None, **more_params: Any) -> Run:
         """Run a workflow to its end. See `ffd.execute`."""
@@ -162,7 +163,7 @@ class Daemon:
             return self.submit(source, params=all_params)._wait_or_cancel()
         from ffd.sdk.installed.foreground_run import run_to_end
 
-        config, workflow, handle = run_to_end(self._calls, source, all_params, self._no_cache, self._code)
+        config, workflow, handle = run_to_end(self._calls, source, all_params, self._options)
         run = Run(RunCalls(with_saved_state(calls_for(config, "")), workflow, handle))
         if run.state != "succeeded":
             raise RunFailed(run.why(), hint=f"run `ffd describe {handle}` for details")

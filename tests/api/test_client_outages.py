@@ -55,7 +55,7 @@ async def http_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
     client = calls.Calls(address, token="", project="")
     try:
         with patch.multiple(calls, AWAY_S=deadline_s, CALL_S=deadline_s):
-            yield lambda: run_calls.submit(client, HELLO.decode(), params={}, project="", priority=None, labels=None)
+            yield lambda: run_calls.submit(client, HELLO.decode(), {}, "", None, None, run_calls.SubmitOptions())
     finally:
         client.cut()
 

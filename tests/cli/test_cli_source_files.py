@@ -44,11 +44,8 @@ def by_sdk(path: str) -> Any:
         requests.append(request)
         return {"workflow": 1, "handle": "a.1"}
 
-    asyncio.run(
-        run_calls.submit(
-            SimpleNamespace(project="", address="", ask=ask, variables=dict, _config=None), path, {}, "", None, None
-        )
-    )
+    calls = SimpleNamespace(project="", address="", ask=ask, variables=dict, _config=None)
+    asyncio.run(run_calls.submit(calls, path, {}, "", None, None, run_calls.SubmitOptions()))
     documents = {name: text.encode() for name, text in requests[0].get("documents", {}).items()}
     return compile_source(requests[0]["source"].encode(), path, documents=documents)
 

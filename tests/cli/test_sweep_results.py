@@ -262,18 +262,6 @@ def test_a_queued_training_keeps_its_directory_from_the_same_command(user: User)
     user.ffd("cancel", "t.2", "t.1")
 
 
-def test_the_finished_run_whose_checkpoints_another_command_finds_is_named(user: User) -> None:
-    def named(epochs: int) -> list[str]:
-        output = user.ffd("run", "--name", "t", "--checkpoint", "out", "--", "sh", "t.sh", str(epochs))
-        return re.findall(r"may resume from the checkpoints that (\S+) left in", output)
-
-    user._start(["daemon", "run"])
-    user.write("t.sh", "mkdir -p out; echo $1 > out/ckpt.pt")
-    assert [named(10), named(10), named(20), named(20)] == [[], [], ["t.2"], []]
-    (user.home / "work/out/ckpt.pt").unlink()
-    assert named(30) == []
-
-
 def test_an_idempotency_key_ignores_what_ffd_generates(user: User) -> None:
     def submit(*options: str, word: str = "a b{s}", code: int = 0) -> str:
         sweep = ("--sweep", "s=1,2", "--regex", "(?P<x>.+)")

@@ -42,6 +42,7 @@ from ffd.api.operations.exec_sessions import ExecSession
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.portable import tcp
+from ffd.proto.ffd.v1.workflows_pb2 import SubmitRequest
 from ffd.protocol import heartbeats, notes
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto
@@ -261,12 +262,8 @@ async def _receive(stream: Stream, limit_bytes: int) -> Any:
                 hint="disable compression in your gRPC client",
             )
         if size > limit_bytes:
-            raise limit_exceeded(
-                "message_bytes",
-                "the message is larger than",
-                limit_bytes,
-                hint="use SubmitStream for large workflow files",
-            )
+            hint = "use SubmitStream for large workflow files" if stream._recv_type is SubmitRequest else ""
+            raise limit_exceeded("message_bytes", "the message is larger than", limit_bytes, hint=hint)
         data = await raw.recv_data(size)
     except AssertionError:  # grpclib raises this if the stream ends in the middle of a message
         raise Refusal("the request message is truncated") from None

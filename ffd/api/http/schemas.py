@@ -218,7 +218,7 @@ class Envelope(Body):
         from_run: A run to repeat. The new run gets its file, code, parameters and Python packages, except for what the
             other fields change. `source` is then optional.
         here: Whether the repeat of a run without a code snapshot runs in `base_dir`, with the files that are there now.
-        keep_checkpoints: Whether a repeat may resume from the checkpoints of `from_run`, and replace them.
+        keep_checkpoints: Whether tasks may resume from the checkpoints of an earlier run, and replace them.
         command: For the repeat of a one-line job, the command that replaces the job's. It is quoted as for a shell.
         secrets: The value of each secret that the workflow file expects from `@submitter`, by variable.
         submitter_env: The caller's environment variables, for tasks to inherit. Only the daemon's own user has any.

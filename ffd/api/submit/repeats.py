@@ -47,7 +47,9 @@ def refuse_repeat_fields(submission: Submission) -> None:
     if submission.from_run:
         hint = "get the file with `ffd describe RUN --source`, and send it without `from_run`"
         raise Refusal("`from_run` applies only to the submission of a new run", field="from_run", hint=hint)
-    for field in ("here", "keep_checkpoints", "command"):
+    if submission.keep_checkpoints:
+        raise Refusal("`keep_checkpoints` applies only to the submission of a new run", field="keep_checkpoints")
+    for field in ("here", "command"):
         if getattr(submission, field):
             raise Refusal(f"`{field}` applies only together with `from_run`", field=field)
 
@@ -66,7 +68,7 @@ async def find_repeat(access: Access, capabilities: Capabilities, request: Submi
         raise _conflict(f"{row.handle} is a shell, which cannot be repeated", "open a new one with `ffd shell`")
 
     stored = replace(request, project=row.project, params=original.given, params_text={})
-    stored = replace(stored, from_run="", here=False, keep_checkpoints=False, command="")
+    stored = replace(stored, from_run="", here=False, command="")
     if not request.source:
         stored = await _with_stored_file(stored, original)
     elif changes_job(request) and row.code and not (request.code or request.here):

@@ -49,7 +49,7 @@ from ffd.core.repeats.stored_run import own_params
 from ffd.core.roles import all_role_tasks
 from ffd.core.spec import Param, RunInput, Spec
 from ffd.core.workflow.dag import Dag
-from ffd.core.workflow.files.written_paths import snapshot_checkpoints
+from ffd.core.workflow.files.written_paths import has_checkpoint_paths, snapshot_checkpoints
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 from ffd.errors import FfdError, Refusal
 from ffd.host.web_links import page_url
@@ -113,15 +113,18 @@ class Submitter:
         return await self._prepare(access, submission, None, trigger)
 
     async def _prepare_new_run(self, access: Access, request: Submission) -> tuple[SubmitResult, Submit | None]:
-        """Do the work of `prepare`, but also accept a repeat. Schedules and shells use `prepare`, which refuses one."""
-        if not request.from_run:
-            result, command = await self.prepare(access, request)
-            if command is not None and (warnings := await self._earlier_checkpoints.warnings(access, command)):
-                result = msgspec.structs.replace(result, warnings=result.warnings + warnings)
-            return result, command
-        self._check_request(request)
-        repeat = await find_repeat(access, self.capabilities, request)
-        return await self._prepare(run_keys.for_copy_of(access, repeat.original.row), repeat.submission, repeat)
+        """Do the work of `prepare`, but also accept a repeat and check for the checkpoints of other runs."""
+        if request.from_run:
+            self._check_request(request)
+            repeat = await find_repeat(access, self.capabilities, request)
+            own_access = run_keys.for_copy_of(access, repeat.original.row)
+            result, command = await self._prepare(own_access, repeat.submission, repeat)
+        else:
+            refuse_repeat_fields(msgspec.structs.replace(request, keep_checkpoints=False))
+            result, command = await self._prepare(access, request, None)
+        if command is not None and not request.keep_checkpoints:
+            await self._earlier_checkpoints.check(access, command)
+        return result, command
 
     async def _prepare(
         self, access: Access, submission: Submission, repeat: Repeat | None, trigger: str = ""
@@ -177,7 +180,7 @@ class Submitter:
         keeps_snapshot = repeat is not None and bool(submission.code) and not repeat.request.code
         if review.uses_snapshot and not keeps_snapshot:
             checkpoints: tuple[str, ...] = ()
-            if repeat is None or not repeat.request.keep_checkpoints:
+            if not submission.keep_checkpoints:
                 checkpoints = await anyio.to_thread.run_sync(snapshot_checkpoints, compiled.spec, params)
             code = code_request(compiled.spec, self._limits, review.needed_files, checkpoints)
             result = msgspec.structs.replace(result, code=code)
@@ -374,7 +377,7 @@ class Submitter:
     async def _resolves_after_early(self, access: Access, submission: Submission) -> bool:
         """Return whether `_prepare` will look up the runs in `after`, which must then already be stored.
 
-        That happens for a repeat, and for a workflow whose inputs name runs. Otherwise, the core looks them up later.
+        That happens for a repeat, and for a workflow with checkpoint paths or with inputs that name runs.
         """
         if submission.from_run:
             return bool(submission.after)
@@ -382,7 +385,7 @@ class Submitter:
         compiled = await self._compiler.compile(submission, access.team)
         if not (submission.after or compiled.spec.after):
             return False
-        return compiled.staging.may_name_runs(
+        return has_checkpoint_paths(compiled.spec) or compiled.staging.may_name_runs(
             resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         )
 

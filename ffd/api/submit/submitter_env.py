@@ -19,7 +19,7 @@ def with_submitter_env(access: Access, variables: Mapping[str, str]) -> Access:
     if not variables or not access.is_daemon_user:
         return access
     if sum(len(name) + len(value) for name, value in variables.items()) > MAX_ENV_CHARS:
-        message = f"your environment variables are larger than MAX_ENV_CHARS ({MAX_ENV_CHARS:,})"
+        message = f"your environment variables have more than {MAX_ENV_CHARS:,} characters"
         raise Refusal(message, code="limit", field="submitter_env", hint="unset the largest ones")
     if any("=" in name or "\0" in name + value for name, value in variables.items()):
         raise Refusal("an environment variable contains a NUL character, or = in its name", field="submitter_env")

@@ -20,6 +20,7 @@ from ffd.cli.lifecycle.daemon_process import IMPORT_GC_THRESHOLD
 from ffd.cli.lifecycle.runner import Run
 from ffd.cli.running.never_runs import cancel_if_too_large
 from ffd.cli.running.progress import Follower, Plain
+from ffd.cli.running.repeat import RepeatOptions
 from ffd.cli.running.run_summary import Hints, hints_for
 from ffd.cli.running.submit import WorkflowSubmission
 from ffd.cli.session import Session
@@ -51,6 +52,7 @@ class Execution:
             key=secrets.token_hex(16),
             no_cache=request["no_cache"],
             code_dir=request["code"],
+            repeat=RepeatOptions(keep_checkpoints=request["keep_checkpoints"]),
         )
         self._runner = Run(self._session, self._submit)
         self._listener = threading.Thread(target=self._listen, daemon=True)

@@ -44,7 +44,7 @@ repeat_options = option_group(
     click.option(
         "--keep-checkpoints",
         is_flag=True,
-        help="With --from, let tasks resume from that run's checkpoints, and replace them, if both use one path.",
+        help="Continue from the checkpoints of a run with another command or other parameters, and replace them.",
     ),
 )
 
@@ -66,8 +66,8 @@ def _parse_repeat(options: dict[str, Any], argument: str, has_file: bool) -> Rep
         raise click.BadParameter("expected a run, such as train.3", param_hint="--from")
     if from_run is None and not has_file:
         raise click.MissingParameter(param_type="argument", param_hint=f"'{argument}'")
-    if from_run is None and (repeat.here or repeat.keep_checkpoints):
-        raise click.UsageError(f"{'--here' if repeat.here else '--keep-checkpoints'} applies only with --from RUN")
+    if from_run is None and repeat.here:
+        raise click.UsageError("--here applies only with --from RUN")
     return repeat
 
 

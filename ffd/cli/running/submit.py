@@ -122,6 +122,8 @@ class WorkflowSubmission(NamedTuple):
         }
         if self.after:
             options["after"] = self.after
+        if self.repeat.keep_checkpoints:
+            options["keep_checkpoints"] = True
         if self.notify:
             from ffd.protocol.notice_shapes import NOTICE_KINDS, NOTIFY_LABEL
 

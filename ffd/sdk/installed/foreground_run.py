@@ -18,22 +18,22 @@ from typing import Any
 from ffd.portable.contexts import Config, Value
 from ffd.sdk.calls import Calls
 from ffd.sdk.installed import child_process
-from ffd.sdk.run_calls import Source, file_fields
+from ffd.sdk.run_calls import Source, SubmitOptions, file_fields
 from ffd.sdk.thread import SIGNAL_CHECK_S
 
 READ_BYTES = 1 << 16
 
 
 def run_to_end(
-    calls: Calls, source: Source, params: Mapping[str, Any], no_cache: bool, code: str
+    calls: Calls, source: Source, params: Mapping[str, Any], options: SubmitOptions
 ) -> tuple[Config, int, str]:
     """Submit a workflow, and show its progress on stderr until it ends. An interrupt cancels the run.
 
     Return the configuration that leads to the run, which a Slurm daemon may have changed, and the run's ID and handle.
     """
-    request = file_fields(source, params, code)
-    doubt = source._doubt(request["source"], code) if hasattr(source, "_doubt") else ""
-    request.update(config=calls._config, doubt=doubt, no_cache=no_cache, code=code)
+    request = file_fields(source, params, options.code)
+    doubt = source._doubt(request["source"], options.code) if hasattr(source, "_doubt") else ""
+    request.update(options._asdict(), config=calls._config, doubt=doubt)
     with tempfile.TemporaryFile() as exchange:
         exchange.write(json.dumps(request).encode())
         exchange.seek(0)

@@ -11,7 +11,7 @@ SECTIONS = {
     "Sweeps and metrics for COMMAND": "--sweep --max-parallel --tensorboard --regex --minimize --maximize --mean-over",
     "Files and environment for COMMAND": "--checkpoint --input --data --exclude --no-code --image --env --secret",
     "Workflow": "--name --print --param --params-file --code --priority --after --notify --no-cache --accept-doubt",
-    "Repeating a run": "--from --here --keep-checkpoints",
+    "Repeating or continuing a run": "--from --here --keep-checkpoints",
     "Temporary daemon": "--runtime --pretend --containers --state",
     "Connection": "--address --context --project --no-input",
 }

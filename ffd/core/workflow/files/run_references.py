@@ -33,5 +33,5 @@ def find_references(spec: Spec, params: dict[str, Any], project: str, after: str
                 raise Refusal(f"an input of task {task}: {uri_error(uri)}", field="inputs")
         if len(references) > MAX_RUN_INPUTS:
             message = f"the workflow names more than {MAX_RUN_INPUTS:,} artifacts of other runs"
-            raise Refusal(message, code="limit", field="MAX_RUN_INPUTS")
+            raise Refusal(message, code="limit", field="inputs")
     return references

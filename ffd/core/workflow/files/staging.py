@@ -72,6 +72,7 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
         optional_checkpoint=task.vertex.spec.optional_checkpoint,
         read_only_inputs=task.vertex.spec.read_only_inputs,
         is_python_task=live.dag.spec.is_python and bool(live.row.code and launch.function),
+        submit_dir=live.row.submit_dir,
     )
     if staging.is_python_task and "unsaved_file" not in task.vertex.spec.accept_doubts:
         staging = replace(staging, stores_unsaved=True)

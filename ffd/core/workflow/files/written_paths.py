@@ -90,13 +90,6 @@ class Training(NamedTuple):
     task: Task
     arguments: dict[str, Any]
 
-    def is_like(self, other: Training) -> bool:
-        return self._program() == other._program()
-
-    def _program(self) -> tuple[Any, ...]:
-        task = self.task
-        return (task.script, task.bindings, task.argv, task.function, task.with_, task.env, task.files, self.arguments)
-
 
 def planned_row(command: Submit, now_ms: int, workflow: int = 0, number: int = 0) -> Workflow:
     """Return the fields of a submission's future row on which its paths depend. No stored run has the default ID."""

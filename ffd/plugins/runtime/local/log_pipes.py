@@ -26,15 +26,15 @@ import select
 import stat
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
     from ffd.portable import progress_bars
-    from ffd.portable.masker import Masker, inherited_keys, log_masker
+    from ffd.portable.masker import Masker, inherited_keys, log_masker, take_file_keys
 else:  # The script that imports this module has no package.
     import progress_bars
-    from masker import Masker, inherited_keys, log_masker
+    from masker import Masker, inherited_keys, log_masker, take_file_keys
 
 # A supervisor that masks what it copies keeps this file locked. It holds the number of pipes that it can open.
 CAPACITY_FILE = "warden-1.masked-pipes"
@@ -79,10 +79,10 @@ class LogPipes:
         self._large: set[int] = set()
         self._poller = poller
 
-    def open(self, log: str, env: Mapping[str, str]) -> int:
+    def open(self, log: str, env: dict[str, str]) -> int:
         """Create a pipe to `log`, and return its write end. The caller passes that to a replica and then closes it.
 
-        `env` is the replica's environment, which has the values to mask.
+        `env` is the replica's environment, which has the values to mask. The keys of files are removed from it.
         """
         reader, writer = os.pipe()
         try:
@@ -94,7 +94,7 @@ class LogPipes:
             os.close(writer)
             raise
         self.logs[reader], self._readers[log] = log, reader
-        self._maskers[reader] = log_masker(inherited_keys(env), env.get("FFD_TOKEN", ""))
+        self._maskers[reader] = log_masker([*inherited_keys(env), *take_file_keys(env)], env.get("FFD_TOKEN", ""))
         self._thinners[reader] = progress_bars.BarThinner()
         if len(self._large) < LARGE_PIPES_COUNT and hasattr(fcntl, "F_SETPIPE_SZ"):
             with contextlib.suppress(OSError):

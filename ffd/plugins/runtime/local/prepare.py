@@ -46,6 +46,7 @@ from ffd.plugins.runtime.launcher_command import under_launcher
 from ffd.plugins.runtime.local import container, gang_env, mask_secrets, visible_gpus
 from ffd.plugins.runtime.local.container import IMAGE_VALUE, Container
 from ffd.plugins.runtime.local.environment import (
+    file_keys,
     inherited_key_names,
     install_srun,
     sbatch_variables,
@@ -68,7 +69,7 @@ from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSett
 from ffd.portable.checkpoint_dir import KEPT_SUFFIX, can_link
 from ffd.portable.checksums import CHECKSUMS_DIR
 from ffd.portable.keepalive import keepalive_env
-from ffd.portable.masker import KEY_NAMES
+from ffd.portable.masker import FILE_KEYS, KEY_NAMES
 from ffd.runner.artifacts import locate
 from ffd.runner.artifacts.in_place.plan import ArtifactPlan
 
@@ -246,6 +247,8 @@ def prepare(here: HostContext, launch: Launch, rank: int, env: dict[str, str], l
     )
     if key_names := inherited_key_names(inherited_env, variables):
         variables[KEY_NAMES] = ",".join(key_names)
+    if keys := file_keys(launch):
+        variables[FILE_KEYS] = "\n".join(keys)
     # A GPU task adopts its orphaned descendants, so that all processes that may hold a GPU can be found.
     return Prepared(
         program, command, cwd=host_cwd, env=variables, log=f"{prefix}.log", adopts=launch.resources.has_gpus
