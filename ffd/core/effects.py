@@ -78,7 +78,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     kept_bytes: int = 0  # with `each`, `limits.kept_checkpoints_bytes`
     read_checkpoint: tuple[str, ...] = ()  # the path and digest of the checkpoint that is the item's value
     submitter: str = ""  # with `each`, who submitted the run
-    later_commands: dict[str, tuple[str, str]] = {}  # with `code`, downstream task -> its `workdir` and command
+    reports_changed_code: bool = False  # with `code`, later tasks must know the files that this one changes
     split_data: dict[str, str] = {}  # a data directory in the copy -> its original (see `runner.new_data`)
     items_count: int = 0  # with `split_data`, the number of the task's items
     unlaunched_items: tuple[int, ...] = ()  # with `split_data`, those that ended without running, such as cache hits
@@ -86,6 +86,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     implicit_artifact: str = ""  # the name in `stored` that ffd added to a one-line job, which need not write any file
     stores_unsaved: bool = False  # with `is_python_task`, a pod stores the files that the function did not return
     submit_dir: str = ""  # with `code`, the user's directory, whose `.env` files have keys to mask
+    stale_files: dict[str, str] = {}  # a file of `code` -> an upstream task that changed it (`runner.changed_code`)
 
     @property
     def is_private(self) -> bool:

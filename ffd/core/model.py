@@ -397,6 +397,10 @@ class Doubt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_about_submission: bool = False  # only a changed submission clears the doubt, not a rerun of the task
 
 
+# The new size and checksum, by path, of the inputs that changed while their reader ran (see `artifact_changes`).
+ChangedInputs = dict[str, tuple[int, str]]
+
+
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A cached result: the outputs of a successful attempt, which later tasks with the same cache key reuse."""
 
@@ -404,10 +408,7 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     outputs: dict[str, Any]
     warnings: dict[str, str] | None = None
     doubts: tuple[Doubt, ...] = ()
-
-
-# The new size and checksum, by path, of the inputs that changed while their reader ran (see `artifact_changes`).
-ChangedInputs = dict[str, tuple[int, str]]
+    changed_inputs: ChangedInputs | None = None  # only files of the code, because other changes prevent caching
 
 
 # The version of each file that a cached task read, by path. A listed directory ends with a slash (`cache.reads`).

@@ -102,6 +102,15 @@ class ChangedInput(NamedTuple):
         return _line(self.name, "+changed", f"{self.size}:{self.sha256}", self.path)
 
 
+class ChangedCode(NamedTuple):
+    """A file that the program changed in its copy of the code. `path` is relative to the snapshot."""
+
+    path: str
+
+    def line(self) -> str:
+        return _line("code", "+rewritten", text=self.path)
+
+
 class Metric(NamedTuple):
     """The value that the output `name` gets from a metric, unless the program sets it."""
 
@@ -180,6 +189,7 @@ Record = Union[
     OldArtifact,
     SharedArtifact,
     ChangedInput,
+    ChangedCode,
     Metric,
     DiscardedOutput,
     Doubt,
@@ -221,6 +231,8 @@ def _parse(name: str, tag: str, detail: str, text: str) -> Record | None:
     if tag == "+changed":
         size, _, sha256 = detail.partition(":")
         return ChangedInput(name, size, sha256, text)
+    if tag == "+rewritten":
+        return ChangedCode(text)
     if tag == "+shared":
         count = _number(detail)
         return None if count is None else SharedArtifact(name, count)

@@ -1,51 +1,112 @@
-"""Find a file of the code snapshot that a task has changed, and that a later task seems to expect in its new form.
+"""Fail a task that reads the snapshot's version of a file which an upstream task has changed in its own copy.
 
-    prep     writes features.csv in its own copy of the snapshot
-    train    needs prep, and runs train.py, which reads features.csv: the old one, from the snapshot
+    prep     rewrites features.csv, and reports that (`changed_files`)
+    train    needs prep, and reads the old features.csv: it fails with the cause `input` (`failing_on_stale_read`)
 
-Without the old file, `train` would fail. With it, the run succeeds on the wrong data, so it gets a doubt.
+The kernel reports the read, so the program's language does not matter. A task that never reads the file, or that writes
+it first, is not affected.
 """
 
 from __future__ import annotations
 
 import os
-import posixpath
-import re
-from contextlib import suppress
+import signal
+import struct
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from ffd.errors import FfdError
-from ffd.portable.program_files import has_name, program_files
-from ffd.portable.report_lines import Doubt, Record
+from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.logs_and_caches import may_be_result
+from ffd.portable.report_lines import ChangedCode, Doubt, Record
 from ffd.runner.file_trees import signature
-from ffd.runner.setup import Setup
+from ffd.runner.setup import Setup, StagingError
 
-FILES_COUNT = 100  # Further changed files are not examined.
-_NOT_DATA = re.compile(r"\.(log|lock|pyc|out)$|\.egg-info/")
-# A line that writes the file, or that gets it from the run directory.
-_NOT_READING = re.compile(r"""FFD_RUN_DIR|["'][wa]b?["']|\b(save\w*|dump|write\w*|to_\w+)\(|\s>>?\s*[\w"']""")
+FILES_COUNT = 100  # Further changed files are not reported.
+POD_FILES_COUNT = 10  # A pod's outputs must fit in 4 KiB.
+POLL_S = 0.5
+# From inotify(7). With IN_ONESHOT, a file has only its first event.
+_IN_ACCESS, _IN_MODIFY, _IN_CLOSE_NOWRITE, _IN_ONESHOT = 0x1, 0x2, 0x10, 0x80000000
+_READ = _IN_ACCESS | _IN_CLOSE_NOWRITE  # A file that is mapped into memory has only the second.
+_HINT = "declare it in that task's `artifacts`, and add it to this task's `inputs`, or accept the doubt `stale_copy`"
 
 
-def stale_copy_doubts(setup: Setup) -> list[Record]:
-    """Return the doubt for $FFD_OUTPUT, if there is one. Call this after the program has succeeded."""
-    changed = [path for path, original in setup.copies.items() if _has_changed(path, original)]
-    names = [os.path.relpath(path, setup.directory) for path in changed]
-    names = [name for name in names if not _NOT_DATA.search(name)][:FILES_COUNT]
-    if not names:
-        return []
-    from ffd.sdk.snapshots.archive import Archive
+def changed_files(setup: Setup) -> list[Record]:
+    """Return a record for each file of the snapshot to which the program has given other content."""
+    paths = [path for path, original in setup.copies.items() if _has_changed(path, original)]
+    names = [os.path.relpath(path, setup.directory) for path in paths if not _is_provided(setup, path)]
+    names = [name for name in names if may_be_result(name) and name.isprintable()]
+    records: list[Record] = []
+    if names:
+        from ffd.sdk.snapshots.archive import Archive
 
-    with suppress(OSError, FfdError), Archive(setup.daemon.blobs.get(setup.plan["code"])) as snapshot:
-        for task, (workdir, command) in setup.plan["later_commands"].items():
-            text = "\n".join((command, *program_files(command, snapshot.read, workdir).values()))
-            reading = "\n".join(line for line in text.splitlines() if not _NOT_READING.search(line))
-            for name in names:
-                if has_name(reading, posixpath.basename(name)) and _differs(setup, name, snapshot.read(name)):
-                    message = (
-                        f"changed {name} in its own copy of the code, but {task} gets the snapshot's; "
-                        f"declare it as an artifact, and add it to the `inputs` of {task}"
-                    )
-                    return [Doubt("stale_copy", message)]
-    return []
+        with suppress(OSError, FfdError), Archive(setup.daemon.blobs.get(setup.plan["code"])) as snapshot:
+            records += (ChangedCode(name) for name in names if _differs(setup, name, snapshot.read(name)))
+    return records[: POD_FILES_COUNT if setup.is_pod else FILES_COUNT]
+
+
+@contextmanager
+def failing_on_stale_read(setup: Setup, doubts: list[Record]) -> Iterator[None]:
+    """Kill the block's program and raise `StagingError` if it reads one of the plan's `stale_files`.
+
+    On a system without inotify, add to `doubts` instead.
+    """
+    paths = {
+        f"{name}, which the task {task} has changed only in its own copy of the code": path
+        for name, task in setup.plan["stale_files"].items()
+        if (path := os.path.join(setup.directory, name)) in setup.copies and not _is_provided(setup, path)
+    }
+    try:
+        descriptor, watches = _watch(paths)
+    except (ImportError, AttributeError, OSError):
+        doubts += [Doubt("stale_copy", f"may have read {text}; {_HINT}") for text in list(paths)[:1]]
+        yield
+        return
+
+    read: list[str] = []
+    has_ended = threading.Event()
+
+    def check() -> None:
+        with suppress(BlockingIOError):
+            events = struct.iter_unpack("iIII", os.read(descriptor, 1 << 16))
+            read.extend(watches[watch] for watch, mask, _, _ in events if mask & _READ)
+
+    def stop_after_read() -> None:
+        while not has_ended.wait(POLL_S):
+            check()
+            if read and setup.program and (pid := setup.program.pid):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)  # It must not save a checkpoint. The runtime ends its children.
+
+    thread = threading.Thread(target=stop_after_read, daemon=True)
+    thread.start()
+    yield
+    has_ended.set()
+    thread.join()
+    check()
+    os.close(descriptor)
+    if read:
+        raise StagingError(f"read the old version of {read[0]}; {_HINT}", cause="input")
+
+
+def _watch(paths: dict[str, str]) -> tuple[int, dict[int, str]]:
+    """Watch the values of `paths`. Return the inotify descriptor, and the key for each watch."""
+    import ctypes
+
+    libc = ctypes.CDLL(None)
+    descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+    mask = ctypes.c_uint32(_READ | _IN_MODIFY | _IN_ONESHOT)
+    watches = {libc.inotify_add_watch(descriptor, os.fsencode(path), mask): key for key, path in paths.items()}
+    if descriptor < 0 or -1 in watches:
+        raise OSError("the limit of inotify is reached")
+    return descriptor, watches
+
+
+def _is_provided(setup: Setup, path: str) -> bool:
+    """Return whether the task's `inputs` or `files` replace the snapshot's file at `path`."""
+    names = (*setup.plan["inputs"], *setup.plan.get("files", ()))
+    return any(is_inside(path, os.path.abspath(name)) for name in names)
 
 
 def _has_changed(path: str, original: tuple[int, ...]) -> bool:

@@ -57,8 +57,6 @@ class FunctionFiles:
         if not unsaved:
             return []
         warnings = self._store(unsaved) if setup.is_pod and "stores_unsaved" in setup.plan else []
-        if any(isinstance(each, Doubt) and each.kind == "stale_copy" for each in records):
-            return warnings
         names = [name.encode(errors="replace").decode()[-80:] for name in unsaved[:LISTED_COUNT]]
         listed = ", ".join(names) + (" and more" if len(unsaved) > LISTED_COUNT else "")
         text = (

@@ -83,7 +83,8 @@ class Plan(TypedDict, total=False):
     implicit_artifact: str  # the name in `stored` that ffd added to a one-line job, which need not write any file
     is_python_task: bool  # the task calls a function of a Python workflow (see `function_files`)
     stores_unsaved: bool  # with `is_python_task`, a pod stores the files that the function wrote but did not return
-    later_commands: dict[str, list[str]]  # downstream task -> its `workdir` and command (see `changed_code`)
+    reports_changed_code: bool  # later tasks must know the files of the snapshot that this one changes
+    stale_files: dict[str, str]  # a file of the snapshot -> an upstream task that has changed it (see `changed_code`)
     split_data: dict[str, str]  # a sweep's private copy of a data directory -> the user's original (see `new_data`)
     items_count: int  # with `split_data`, the number of the task's items
     unlaunched_items: list[int]  # with `split_data`, the items that ended without running, such as cache hits

@@ -24,8 +24,8 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
@@ -171,7 +171,8 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     histories = _read_histories(setup, leftovers)
     has_files = in_place is not None and in_place.has_files
     run_program = partial(_run, setup, program, command, artifacts, has_files, failure_store, redirections)
-    with progress.watching(), reporting_checkpoints(setup) as report_after_stop:
+    records: list[Record] = []
+    with progress.watching(), reporting_checkpoints(setup) as report_after_stop, _checking_code(setup, records):
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
     for history in histories.values():
         history.stop()
@@ -189,7 +190,8 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
             _store_without_registering(setup, artifacts)
         return code
     _write_setup_warnings(setup, output)
-    _write_stale_copy_doubt(setup, output)
+    with failing_as("cannot write $FFD_OUTPUT"):
+        append_records(output, records)
     if artifacts:
         if was_stopped:
             return -signal.SIGTERM  # Although the program exited with 0, its artifacts may be incomplete.
@@ -199,6 +201,21 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
             append_records(output, function_files.unsaved_doubts(_read_end(output)))
         function_files.mark_duplicates(artifact.path for artifact in artifacts)
     return 0
+
+
+@contextmanager
+def _checking_code(setup: Setup, records: list[Record]) -> Iterator[None]:
+    """Fail if the program reads an outdated file of the snapshot. Add the files that it changes to `records`."""
+    with ExitStack() as stack:
+        if "stale_files" in setup.plan:
+            from ffd.runner.changed_code import failing_on_stale_read
+
+            stack.enter_context(failing_on_stale_read(setup, records))
+        yield
+    if "reports_changed_code" in setup.plan and setup.rank == 0:
+        from ffd.runner.changed_code import changed_files
+
+        records += changed_files(setup)
 
 
 def _function_files(setup: Setup) -> FunctionFiles | None:
@@ -545,16 +562,6 @@ def _write_setup_warnings(setup: Setup, output: str) -> None:
         required, actual = setup.unmet_uv_version
         with failing_as("cannot write $FFD_OUTPUT"):
             append_records(output, [TaskWarning("python", "uv", actual, required[:60])])
-
-
-def _write_stale_copy_doubt(setup: Setup, output: str) -> None:
-    """Add a doubt to the `output` file if the program has changed a file of the snapshot that a later task reads."""
-    if "later_commands" not in setup.plan or setup.rank != 0:
-        return
-    from ffd.runner.changed_code import stale_copy_doubts
-
-    with failing_as("cannot write $FFD_OUTPUT"):
-        append_records(output, stale_copy_doubts(setup))
 
 
 def _read_end(path: str) -> str:

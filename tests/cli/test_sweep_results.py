@@ -115,31 +115,6 @@ tasks:
     assert re.findall(r"item (.) has weights of (.)", user.ffd("logs", "w")) == [("a", "a"), ("b", "b")]
 
 
-@pytest.mark.parametrize(
-    ("prep", "train", "has_doubt"),
-    [
-        ("seq 5000 > features.csv", "open('features.csv').read()", True),
-        ("seq 5000 > features.csv", "import loader", True),
-        ("seq 2 > features.csv", "import loader", False),  # the same content
-        ("seq 5000 > features.csv", "print(1)", False),
-        ("seq 5000 > features.csv", "open('features.csv', 'w')", False),
-    ],
-)
-def test_a_stale_copy_of_a_rewritten_file_gets_a_doubt(user: User, prep: str, train: str, has_doubt: bool) -> None:
-    user.write("features.csv", "1\n2\n")
-    user.write("loader.py", "rows = open('features.csv').read()")
-    user.write("train.py", train)
-    tasks = {
-        "prep": {"run": prep},
-        "check": {"needs": ["prep"], "run": "true"},
-        "train": {"needs": ["check"], "run": "python3 train.py"},
-    }
-    user.write("w.json", json.dumps({"code": ".", "tasks": tasks}))
-    doubts = user.doubts("w.json")
-    assert list(doubts) == (["stale_copy"] if has_doubt else [])
-    assert all("features.csv in its own copy of the code, but train" in text for text in doubts.values())
-
-
 def test_a_rewritten_file_that_is_passed_on_gets_no_doubt(user: User) -> None:
     user.write("features.csv", "old")
     prep = {"run": "echo new > features.csv", "artifacts": {"rows": {"path": "features.csv", "store": True}}}

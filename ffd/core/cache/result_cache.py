@@ -151,9 +151,9 @@ class ResultCache:
             more = (team, project, expires_at_ms)  # as in format 6
         elif team:
             more = (team,)  # as in format 5
-        fields: Any = result
-        if not result.doubts:  # as before format 11, so that replaying an old event gives the stored row
-            fields = (result.origin, result.outputs, result.warnings)
+        fields = list(msgspec.structs.astuple(result))
+        while len(fields) > 3 and not fields[-1]:  # as in older formats, so that replaying gives the stored row
+            fields.pop()
         row = _encode((self._next_number, fields, *more))
         self._put(key, row)
         return row

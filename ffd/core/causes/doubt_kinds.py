@@ -31,7 +31,7 @@ DoubtKind = Literal[
     "old_checkpoint",  # The snapshot of a fan-out has a checkpoint from which its program resumes.
     "shared_output",  # Several items of a fan-out saved their models to one file.
     "private_data",  # New files in a data directory stayed in the trials' copies.
-    "stale_copy",  # A task changed its copy of a snapshot's file that a later task reads.
+    "stale_copy",  # A task may have read a file that an upstream task changed. If ffd sees the read, the task fails.
     "unsaved_file",  # A function of a Python workflow saved a file only in its copy of the code.
     "discarded_output",  # Only stored. A task that accepts it succeeds although an output could not be stored.
     "broken_gpu",  # Items that stay failed did so on one GPU, while the other items of their task ran well.

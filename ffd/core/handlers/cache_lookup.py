@@ -345,7 +345,7 @@ def store_result(context: StepContext, live: LiveWorkflow, task: LiveTask, attem
     parts = key_parts(live, task, attempt.item, shared_files, item.has_inputs) if key else None
 
     # Estimate the size of the stored row. The 0 stands for its sequence number, which the cache assigns later.
-    result = Result(origin, outputs, item.warnings, of_result(live.row.doubts, attempt))
+    result = Result(origin, outputs, item.warnings, of_result(live.row.doubts, attempt), item.changed_inputs)
     size_bytes = len(msgspec.msgpack.encode((0, result, team, project, expires_at_ms, series, unkeyed, parts)))
     if key and size_bytes <= limits.results_bytes:
         evicted = context.state.result_cache.keys_to_evict(size_bytes, limits, team)

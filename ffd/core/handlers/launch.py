@@ -15,7 +15,7 @@ from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cache.after_variables import after_variables
 from ffd.core.cache.cache_key import render_task_or_role
-from ffd.core.cache.reads import recording_of
+from ffd.core.cache.reads import recording_of, upstream_names
 from ffd.core.cache.work_digest import work_digest
 from ffd.core.causes.reasons import HANGS
 from ffd.core.expr import ExprError
@@ -39,6 +39,7 @@ from ffd.core.workflow.copies.subworkflows import run_subdir
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.files.artifact_changes import (
+    CHANGED_CODE,
     note_changes,
     sharing_count,
     sharing_group,
@@ -54,6 +55,8 @@ from ffd.core.workflow.inheritance import inheritance_of
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.skipped_attempts import checkpoint_generation
 
+STALE_ITEMS_COUNT = 20  # the items of an upstream task whose changes of the code are passed on
+STALE_FILES_COUNT = 100  # No further item's changes are added after this many.
 MAX_REWRITTEN_COUNT = 100  # they are passed in one environment variable, whose size is limited
 _RECONNECT_MS = 90_000  # the SDK may wait a minute for a leader that hangs, and pauses before it tries the next one
 
@@ -346,7 +349,21 @@ def _with_staging(
         # The time for uploads is what remains of the whole grace period after the program's part.
         upload_ms = context.stop_grace_ms(task) - request.grace_ms
         request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
+    if request.staging is not None and live.row.code and "stale_copy" not in task.accept_doubts:
+        has_readers = bool(live_task.vertex.children)
+        staging = replace(request.staging, reports_changed_code=has_readers, stale_files=_stale_files(live, task))
+        request = replace(request, staging=staging)
     return request
+
+
+def _stale_files(live: LiveWorkflow, task: Task) -> dict[str, str]:
+    """Return the files that upstream tasks changed in their copies of the code, each with the name of such a task."""
+    files: dict[str, str] = {}
+    for name in sorted(upstream_names(live.dag, task.name)):
+        for item in live.tasks[name].items[:STALE_ITEMS_COUNT]:
+            if item.changed_inputs and len(files) < STALE_FILES_COUNT:
+                files |= {path: name for path, content in item.changed_inputs.items() if content == CHANGED_CODE}
+    return files
 
 
 def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:

@@ -355,8 +355,8 @@ def _replica_ended(
     root_cause = _new_root_cause(spec, attempt, cause, report.at_ms)
 
     if replica_count > 1:  # For a single replica, the event that ends the attempt says it all.
-        if outputs or warnings or metric_values:
-            changes = _changed_inputs(report) if cause is None else None
+        changes = _changed_inputs(report) if cause is None else None
+        if outputs or warnings or metric_values or changes:
             rank = (report.rank, 0) if report.rank else None
             context.emit(
                 ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes, rank=rank)

@@ -531,6 +531,7 @@ class State(TenantState):
             item.origin = e.result.origin
             item.outputs = e.result.outputs
             item.warnings = e.result.warnings
+            item.changed_inputs = e.result.changed_inputs
 
         self._count_ended_item(task, state)
         self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot

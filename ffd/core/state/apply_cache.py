@@ -19,7 +19,7 @@ def result_kept(state: PersistentState, e: ev.ResultKept, at_ms: int) -> None:
 
     item_index = attempt.item if task.vertex.spec.is_fanout else -1  # Only the items of a fan-out have an index.
     origin = Origin(attempt.workflow, live.handle, attempt.task, item_index, attempt.attempt, at_ms)
-    result = Result(origin, item.outputs or {}, item.warnings, of_result(live.row.doubts, attempt))
+    result = Result(origin, item.outputs or {}, item.warnings, of_result(live.row.doubts, attempt), item.changed_inputs)
     row = state.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms, e.series, e.unkeyed, e.parts)
     state._dirty_meta[f"result/{e.key}"] = row
 

@@ -120,8 +120,10 @@ def wrap(
         plan["stores_unsaved"] = True
     if staging.implicit_artifact:
         plan["implicit_artifact"] = staging.implicit_artifact
-    if staging.later_commands:
-        plan["later_commands"] = staging.later_commands
+    if staging.reports_changed_code:
+        plan["reports_changed_code"] = True
+    if staging.stale_files:
+        plan["stale_files"] = staging.stale_files
     if staging.split_data:
         plan.update(split_data=staging.split_data, items_count=staging.items_count)
         plan.update(unlaunched_items=list(staging.unlaunched_items))

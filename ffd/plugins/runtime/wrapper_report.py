@@ -12,7 +12,7 @@ import msgspec
 from ffd.core.model import ChangedInputs, Doubt
 from ffd.core.packed_env import metric_output_key
 from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
-from ffd.core.workflow.files.artifact_changes import DOUBTED, EARLIER, SHARED, STALE, change_warning
+from ffd.core.workflow.files.artifact_changes import CHANGED_CODE, DOUBTED, EARLIER, SHARED, STALE, change_warning
 from ffd.portable import report_lines
 from ffd.portable.non_finite import NULL_WARNING, NULL_WARNING_KEY
 
@@ -194,6 +194,8 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
                 warnings.update([change_warning(path, size, sha256)])
                 if size.isdecimal() and len(size) <= MAX_SIZE_DIGITS and 0 < len(sha256) <= MAX_CHECKSUM_CHARS:
                     changed_inputs[path] = (int(size), sha256.strip(report_lines.UNKNOWN))
+            case report_lines.ChangedCode(path):
+                changed_inputs[path] = CHANGED_CODE
             case report_lines.DiscardedOutput(name, reason):
                 warnings[name] = f"output {name} was discarded: {reason}".replace(f": output {name} ", ": it ", 1)
             case report_lines.Doubt(doubt_kind, text):

@@ -30,6 +30,7 @@ CHANGED: Final = "changed input "  # followed by the path
 DOUBTED: Final = "doubted artifact "  # followed by the name; the artifact has files from an attempt that failed
 EARLIER: Final = "earlier files in artifact "  # followed by the name; the program may have kept them on purpose
 STALE: Final = "stale files in artifact "  # followed by the name; the program has started over, so the task fails
+CHANGED_CODE: Final = (0, "code")  # in `Item.changed_inputs`, the value for a file of the task's copy of the code
 DIRECTORY_SUFFIXES: Final = ("", ".d", ".delta", ".lance", ".parquet", ".zarr")
 _COPY_INDEX: Final = re.compile(r"_\d+(?=__)")
 
@@ -100,7 +101,7 @@ def upstream_changes(live: LiveWorkflow, reader: LiveTask) -> dict[str, Artifact
 
 def _new_contents(item: Item) -> dict[str, tuple[int, str]]:
     """Return the size and checksum, by path, of the inputs that an item changed."""
-    contents = dict(item.changed_inputs or {})
+    contents = {path: content for path, content in (item.changed_inputs or {}).items() if content != CHANGED_CODE}
     for key, text in (item.warnings or {}).items():
         path = key.removeprefix(CHANGED)
         if key.startswith(CHANGED) and path not in contents and (content := new_content_before_0_6(text)):

@@ -26,7 +26,6 @@ from ffd.core.packed_env import (
     shell_settings,
 )
 from ffd.core.spec_rules.locations import STORED_URI, directory_error, uri_error
-from ffd.core.workflow.files.later_commands import later_commands
 from ffd.core.workflow.files.referenced_tasks import referenced_tasks
 from ffd.core.workflow.files.s3_inputs import expected_checksums, possible_editors
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
@@ -78,8 +77,6 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
         staging = replace(staging, stores_unsaved=True)
     if ONE_LINE_ARTIFACT in stored and stores_its_directory(live.dag.definition, launch):
         staging = replace(staging, implicit_artifact=ONE_LINE_ARTIFACT)
-    if live.row.code and task.vertex.children:
-        staging = replace(staging, later_commands=later_commands(live.dag, task.vertex.spec.name))
     if (shell := shell_settings(launch.env)) is not None:
         staging, launch = replace(staging, shell=shell), replace(launch, run_subdir=shell.get("run_subdir", ""))
     elif live.row.code and SPLIT_DATA_VARIABLE in env:
