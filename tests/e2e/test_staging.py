@@ -86,14 +86,14 @@ def test_a_gang_stores_the_files_of_all_ranks(daemon: RealDaemon, tmp_path: Path
     done = succeed(daemon, {"g": {"gang": 3, "run": script, "artifacts": stored("d")}}, code=".")
     download(BlobClient(daemon.address, "", "default"), parse_uri(done["g"].outputs["out"]["uri"])[1], "got")
     found = {path.name: path.read_text().strip() for path in Path("got").iterdir()}
-    assert found == {"0": "0", "1": "1", "2": "2", "both": "0"}
+    assert found == {"0": "0", "1": "1", "2": "2", "both": "0", "both.rank1": "1", "both.rank2": "2"}
     assert "rank 2 has a different" in done["g"].logs()
 
     async def warning() -> str:
         async with daemon.client() as client:
             return (await client.tasks(done.handle))[0].warning
 
-    assert "different files for both in artifact out, and only the lowest rank's is stored" in anyio.run(warning)
+    assert "different files for both in artifact out, and only the lowest rank's has that name" in anyio.run(warning)
 
 
 def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -> None:

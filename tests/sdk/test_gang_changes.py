@@ -35,7 +35,7 @@ def test_changes_to_different_files_are_all_kept(tmp_path: Path, seed: int) -> N
         change(shared, name, text)
         change(rng.choice(copies), name, text)
     for rank in (1, 2):
-        assert list(initial[0].apply(str(copies[rank]), initial[rank].changes())) == []
+        assert list(initial[0].apply(str(copies[rank]), initial[rank].changes(), rank)) == []
     assert contents(copies[0]) == contents(shared)
 
 
@@ -46,5 +46,5 @@ def test_lowest_rank_wins_a_conflict_which_is_reported(tmp_path: Path) -> None:
     initial = [InitialFiles(str(copy), str(copy.parent), "") for copy in copies]
     for rank in (1, 2):
         change(copies[rank], "a", f"rank {rank}")
-    conflicts = [list(initial[0].apply(str(copies[rank]), initial[rank].changes())) for rank in (1, 2)]
-    assert conflicts == [[], [f"{copies[0]}/a"]] and contents(copies[0]) == {"a": "rank 1"}
+    conflicts = [list(initial[0].apply(str(copies[rank]), initial[rank].changes(), rank)) for rank in (1, 2)]
+    assert conflicts == [[], [f"{copies[0]}/a"]] and contents(copies[0]) == {"a": "rank 1", "a.rank2": "rank 2"}

@@ -176,6 +176,23 @@ def test_rank_0_fetches_less_than_a_chunk_for_each_shard(tmp_path):
     assert os.listdir(gang.paths[0]) == ["shard-0"]
 
 
+@pytest.mark.parametrize("merges_files", [False, True])
+@pytest.mark.parametrize("hashed_bytes", [0, 1_000])
+@pytest.mark.parametrize("own_name", ["shard", "preds.rank1"])
+def test_different_files_with_one_name_are_all_stored(tmp_path, monkeypatch, merges_files, hashed_bytes, own_name):
+    monkeypatch.setattr(gang_store, "HASHED_BYTES", hashed_bytes)
+    gang = Gang(tmp_path, 3, merges_files)
+    gang.start()
+    for path, rows in zip(gang.paths, ("0", "1", "22"), strict=True):
+        path.mkdir()
+        (path / "preds").write_text(rows)
+        (path / "config").write_text("same")
+    (gang.paths[1] / own_name).write_text("own")
+    transfer.download(Client(gang), gang.store()[0][-1].rpartition("/")[2], tmp_path / "got")
+    got = {path.name: path.read_text() for path in (tmp_path / "got").iterdir()}
+    assert sorted(got.values()) == ["0", "1", "22", "own", "same"] and (got["preds"], got["preds.rank2"]) == ("0", "22")
+
+
 @pytest.mark.parametrize("writers", [(2,), (1, 2), (0, 2)])
 def test_a_single_file_is_uploaded_only_by_the_lowest_rank_that_has_it(tmp_path, writers):
     gang = Gang(tmp_path, 3)

@@ -92,8 +92,8 @@ _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
     ),
     "dropped": (
         "conflict in artifact ",
-        "replicas wrote different files for {path} in artifact {name}, and only the lowest rank's is stored; to keep "
-        "them all, make the artifact a directory, and give each rank its own file names in it",
+        "replicas wrote different files for {path} in artifact {name}, and only the lowest rank's has that name; a "
+        "directory has the others as {path}.rank1 and so on; give each rank its own file names in a directory",
     ),
     "unmerged": (
         "conflict in artifact ",

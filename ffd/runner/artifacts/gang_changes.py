@@ -8,6 +8,8 @@ because an untouched copy must not undo the change of another replica:
     rank 1          rewrites model, and adds shard-1
     stored          model (rank 1's)  config  shard-1
 
+If two ranks wrote different files with one name, the lower rank's keeps it, and the other is stored as `NAME.rank1`.
+
 A file is named by the part of its path that follows the artifact's, such as `/model`, or "" for the artifact itself.
 
 Each replica creates `InitialFiles` before its program starts. Afterwards, the other replicas send their `changes`, and
@@ -52,8 +54,8 @@ class InitialFiles:
         """Return the files with which the replica started."""
         return [path[len(self._root) :] for path in self._signatures]
 
-    def apply(self, part: str, changes: dict[str, list[str]]) -> Iterator[str]:
-        """Merge another replica's copy `part`. Yield the files that this or an earlier replica changed differently."""
+    def apply(self, part: str, changes: dict[str, list[str]], rank: int) -> Iterator[str]:
+        """Merge the copy `part` of `rank`. Yield the files that this or an earlier replica changed differently."""
         for name in changes.get("untouched", ()):
             if self._root + name in self._signatures:
                 _remove(part + name, part)
@@ -67,6 +69,9 @@ class InitialFiles:
                 os.unlink(ours)
                 os.rename(theirs, ours)
             elif not (os.path.islink(theirs) and os.path.islink(ours) and os.readlink(theirs) == os.readlink(ours)):
+                is_file = os.path.isfile(theirs) and not os.path.islink(theirs)
+                if is_file and theirs != part and not os.path.lexists(name_of_rank(ours, rank)):
+                    os.rename(theirs, name_of_rank(ours, rank))
                 yield ours
 
     def _is_untouched(self, path: str) -> bool:
@@ -74,6 +79,11 @@ class InitialFiles:
         with suppress(OSError):
             return self._signatures.get(path) == signature(path) and os.path.realpath(parent) == parent
         return False
+
+
+def name_of_rank(path: str, rank: int) -> str:
+    """Return the path of a rank's file in the merged directory, if a lower rank has another file at `path`."""
+    return f"{path}.rank{rank}"
 
 
 def _remove(path: str, root: str) -> None:

@@ -150,7 +150,7 @@ def _finish(setup: Setup, name: str, assembly: Assembly, shares: list[Share]) ->
     stored, dropped = assembly.finish(shares, setup.temporary_path("fragments")), []
     for conflict in assembly.conflicts(shares):
         dropped.append(path := assembly.own.path_of(conflict.path))
-        notice(f"artifact {name}: rank {conflict.rank} has a different {path}; the lowest rank's is stored")
+        notice(f"artifact {name}: rank {conflict.rank} has a different {path}; the lowest rank's keeps that name")
     return Merged(stored, assembly.own.listing.skipped, dropped)
 
 

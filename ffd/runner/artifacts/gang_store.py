@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import CheckpointLink
 from ffd.portable.checksums import file_sha256
+from ffd.runner.artifacts.gang_changes import InitialFiles, name_of_rank
 from ffd.runner.artifacts.gang_tree import REGULAR, Conflict, Listing, MergedTree, NeedsFiles
 from ffd.runner.artifacts.room import stored_size
 from ffd.runner.file_trees import signature
@@ -44,11 +45,12 @@ from ffd.sdk.blob_store.manifest import DIRECTORY, Chunk, Entry, Manifest, check
 from ffd.sdk.blob_store.transfer import Stored
 
 if TYPE_CHECKING:
-    from ffd.runner.artifacts.gang_changes import InitialFiles
     from ffd.sdk.blob_store.client import BlobClient
 
 TEMPORARY = b"ffd temporary blob "  # a blob that starts with the SHA-256 of this and a key can be deleted with that key
 MARK_BYTES = 32  # the length of that SHA-256
+HASHED_BYTES = 1 << 20  # A replica lists the hashes of its first `HASHED_COUNT` files of at most this size.
+HASHED_COUNT = 1_000
 SHARED = -1  # in place of the rank that uploads a chunk
 
 
@@ -115,7 +117,9 @@ class ReplicaCopy:
         skipped: list[str] = []
         entries = transfer.scan_tree(self.root, link, skipped, may_follow=may_follow) if os.path.exists(path) else []
         files = [entry for entry in entries if entry.kind in REGULAR]
-        self._signatures = {entry.path: self._signature_of(entry.path) for entry in files}
+        paths = {entry.path for entry in files}
+        self._originals = {name: path for path in paths if (name := name_of_rank(path, rank)) not in paths}
+        self._signatures = {path: self._signature_of(path) for path in paths}
         for entry in files:
             _, _, size, _ = self._signatures[entry.path]
             if size != entry.size:
@@ -126,10 +130,13 @@ class ReplicaCopy:
         # The names from `initial` start with a slash, which the paths of entries lack.
         untouched, deleted = ([name[1:] for name in changes.get(kind, ())] for kind in ("untouched", "deleted"))
         changed = {name[1:] for name in initial.names()}.difference(untouched, deleted)
+        if rank:  # With these hashes, rank 0 can tell the ranks' logs apart before it plans the upload.
+            changed.update([entry.path for entry in files if entry.size <= HASHED_BYTES][:HASHED_COUNT])
         hashes = {path: self.hash_of(path) if rank and path in self._signatures else "" for path in sorted(changed)}
         self.listing = Listing(entries, skipped, untouched, deleted, hashes)
 
     def path_of(self, relative: str) -> str:
+        relative = self._originals.get(relative, relative)
         return os.path.join(self.root, relative) if relative else self.root
 
     def _signature_of(self, relative: str) -> tuple[int, ...]:
@@ -162,7 +169,7 @@ class ReplicaCopy:
 
     def check_unchanged(self, layout: Layout) -> None:
         for path, _, rank in layout.files:
-            if rank == self.rank and self._signature_of(path) != self._signatures[path]:
+            if rank == self.rank and self._signature_of(path) != self._signatures[self._originals.get(path, path)]:
                 raise chunking.changed_error(self.path_of(path))
 
 
@@ -211,6 +218,8 @@ class Assembly:
         """Store the shared chunks and the manifest, given the shares of all ranks. `scratch` is a temporary file."""
         if self._entries[0].kind != DIRECTORY:
             return Stored(*next(share.whole for share in shares if share.whole))
+        if any(conflict.may_be_equal for conflict in self.conflicts(shares)):
+            raise NeedsFiles  # The layout has only one of two different files.
         layout = list(self.layout.chunks())
         offsets = self._fetch_fragments(shares, scratch)
 
@@ -242,7 +251,7 @@ class Assembly:
         return [offsets.get(rank, 0) for rank in range(len(shares))]
 
     def conflicts(self, shares: list[Share]) -> list[Conflict]:
-        """Return the entries that were left out although they differ from the stored ones."""
+        """Return the entries that differ from the stored ones with their path."""
         return [
             each
             for each in self._tree.conflicts

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ffd.runner.artifacts.gang_changes import name_of_rank
 from ffd.sdk.blob_store.manifest import DIRECTORY, EXECUTABLE, FILE, LINK, Entry
 
 REGULAR = (FILE, EXECUTABLE)
@@ -28,7 +29,7 @@ class Listing(NamedTuple):
         skipped: The paths that cannot be stored.
         untouched: The files that the replica started with and has not changed.
         deleted: The files that it started with and has deleted.
-        hashes: The SHA-256 of each file that it started with and has changed.
+        hashes: The SHA-256 of each file that it started with and has changed, and of some small files.
     """
 
     entries: list[Entry]
@@ -39,7 +40,7 @@ class Listing(NamedTuple):
 
 
 class Conflict(NamedTuple):
-    """An entry of `rank` that is left out. If `may_be_equal`, only its content can tell it from the winner's."""
+    """An entry of `rank` whose path is taken. If `may_be_equal`, only its content can tell it from the winner's."""
 
     path: str
     rank: int
@@ -94,14 +95,20 @@ class MergedTree:
         """Merge one entry, and return whether it is part of the tree. `digest` is its value in `Listing.hashes`."""
         path = theirs.path
         if (ours := self._entries.get(path)) is not None:
+            if path.endswith(name_of_rank("", rank)):
+                raise NeedsFiles  # The program may have used the name that a conflict needs.
             if ours.kind == theirs.kind == DIRECTORY:
                 return True
             if LINK in (ours.kind, theirs.kind) and (ours != theirs or path in self._untouched):
                 raise NeedsFiles  # Links are compared by what they lead to.
             may_be_equal = ours.kind in REGULAR and theirs.kind in REGULAR and ours.size == theirs.size
             if path not in self._untouched:
+                if may_be_equal and digest and self.owners[path] == 0:
+                    may_be_equal = digest == self._hash_own(path)
                 if ours.kind != LINK:
                     self.conflicts.append(Conflict(path, rank, self.owners[path], may_be_equal))
+                if path and theirs.kind in REGULAR and not may_be_equal:
+                    self._place(rank, theirs._replace(path=name_of_rank(path, rank)), "")
                 return False
             if may_be_equal and not digest:
                 raise NeedsFiles  # That replica did not start with this file.

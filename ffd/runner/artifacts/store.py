@@ -338,8 +338,8 @@ def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) ->
         if digest:
             download(setup.daemon.blobs, digest, part)
         changes = json.loads(setup.daemon.blobs.get(changes_digest)) if changes_digest else {}
-        for path in artifact.initial.apply(part, changes):
-            notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's is stored")
+        for path in artifact.initial.apply(part, changes, rank):
+            notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's keeps that name")
             dropped.append(path)
     if failures:
         first = min(failures)
