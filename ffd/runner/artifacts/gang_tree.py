@@ -68,6 +68,7 @@ class MergedTree:
         self._entries = {entry.path: entry for entry in own.entries}
         self._children = Counter(map(_parent, [*self._entries, *own.skipped]))
         self._own, self._hash_own = own, hash_own
+        self._digests: dict[str, str] = {}  # of the other ranks' entries; "" if unknown
         self._initial = {*own.untouched, *own.deleted, *own.hashes}
         self._untouched = set(own.untouched)
 
@@ -103,8 +104,9 @@ class MergedTree:
                 raise NeedsFiles  # Links are compared by what they lead to.
             may_be_equal = ours.kind in REGULAR and theirs.kind in REGULAR and ours.size == theirs.size
             if path not in self._untouched:
-                if may_be_equal and digest and self.owners[path] == 0:
-                    may_be_equal = digest == self._hash_own(path)
+                if may_be_equal and digest:
+                    winner_digest = self._digests[path] if self.owners[path] else self._hash_own(path)
+                    may_be_equal = winner_digest in ("", digest)
                 if ours.kind != LINK:
                     self.conflicts.append(Conflict(path, rank, self.owners[path], may_be_equal))
                 if path and theirs.kind in REGULAR and not may_be_equal:
@@ -116,6 +118,7 @@ class MergedTree:
                 return False
             self._remove(path)
         self._entries[path], self.owners[path] = theirs, rank
+        self._digests[path] = digest
         self._children[_parent(path)] += 1
         return True
 

@@ -244,7 +244,7 @@ def report_skipped(name: str, skipped: list[str]) -> list[Record]:
 
 
 def _dropped_warnings(name: str, dropped: list[str]) -> list[Record]:
-    """Return the warning about the files that were not stored, because a lower rank had another with the same name."""
+    """Return the warning about the files that lost their name, because a lower rank had another with that name."""
     return [TaskWarning(name, "dropped", _shortened(os.path.basename(dropped[0])))] if dropped else []
 
 
@@ -323,17 +323,17 @@ def _upload_copy(setup: Setup, artifact: Artifact, warnings: list[Record]) -> di
 def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) -> list[str]:
     """Merge the other replicas' copies of an artifact into rank 0's. `parts` starts with those of rank 1.
 
-    Return the paths at which a replica's file was dropped, because a lower rank has a different one. Raise
+    Return the paths at which a replica's file differs from that of a lower rank. Raise
     `StagingError` if a replica could not upload its copy, after merging the others.
     """
     dropped = []
     copies = [(each.get(artifact.name), each.get(artifact.name + _CHANGES)) for each in parts]
     failures = {rank: text for rank, (text, _) in enumerate(copies, 1) if text and text.startswith(_FAILED)}
-    for digest, changes_digest in filter(any, dict.fromkeys(copies)):
-        if digest in failures.values():
+    for rank, (digest, changes_digest) in enumerate(copies, 1):
+        is_repeated = not dropped and (digest, changes_digest) in copies[: rank - 1]
+        if is_repeated or rank in failures or not (digest or changes_digest):
             continue
         assert artifact.initial is not None
-        rank = copies.index((digest, changes_digest)) + 1
         part = setup.temporary_path(f"{artifact.name}.{rank}")
         if digest:
             download(setup.daemon.blobs, digest, part)
