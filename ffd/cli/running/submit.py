@@ -122,16 +122,13 @@ class WorkflowSubmission(NamedTuple):
         }
         if self.after:
             options["after"] = self.after
-        if self.repeat.keep_checkpoints:
-            options["keep_checkpoints"] = True
         if self.notify:
             from ffd.protocol.notice_shapes import NOTICE_KINDS, NOTIFY_LABEL
 
             options["labels"] = {NOTIFY_LABEL: ",".join(NOTICE_KINDS)}
-        if self.repeat.from_run:
-            options |= self.repeat._asdict()
-            if not self.source.data and not self.source.is_stored:  # The daemon would use the stored file.
-                raise Refusal(f"{self.source.filename} is empty", hint="to use the stored file, leave out FILE")
+        options |= {name: value for name, value in self.repeat._asdict().items() if value}
+        if self.repeat.from_run and not (self.source.data or self.source.is_stored):  # It would mean the stored file.
+            raise Refusal(f"{self.source.filename} is empty", hint="to use the stored file, leave out FILE")
         doubt = self.source.doubt
         if self.source.filename == COMMAND_SOURCE or self.repeat.command:
             from ffd.cli.running.one_line.pitfalls import stdin_doubt
