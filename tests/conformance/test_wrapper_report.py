@@ -16,6 +16,7 @@ LINES = {
     "FFD_ARTIFACT_m=+old - -": report.OldArtifact("m"),
     "FFD_ARTIFACT_m=+shared 3 -": report.SharedArtifact("m", 3),
     "FFD_ARTIFACT_m=+changed 7:4f1c /m": report.ChangedInput("m", "7", "4f1c", "/m"),
+    "FFD_ARTIFACT_code=+rewritten - my data/m": report.ChangedCode("my data/m"),
     "FFD_ARTIFACT_loss=+metric 0.5 -": report.Metric("loss", "0.5"),
     "FFD_ARTIFACT_discarded=+discarded rows too large": report.DiscardedOutput("rows", "too large"),
     "FFD_ARTIFACT_background=+doubt - stopped 1 process": report.Doubt("background", "stopped 1 process"),
