@@ -21,7 +21,8 @@ class Directory:
     def submit(self, data: str = "good", *, is_remote: bool = False, **tasks: dict[str, Any]) -> str:
         document = json.dumps({"name": "w", "params": {"data": data}, "fail_fast": False, "tasks": tasks})
         project = f"a{abs(hash(self.path))}"
-        submission = Submission(source=document.encode(), base_dir="" if is_remote else str(self.path), project=project)
+        base_dir = "" if is_remote else str(self.path)
+        submission = Submission(source=document.encode(), base_dir=base_dir, project=project, keep_checkpoints=True)
         return str(self.runner.portal.call(self.runner.client.submit_one, submission).workflow)
 
     def run(self, data: str = "good", **tasks: Any) -> Results:

@@ -348,6 +348,7 @@ def _task_fields(stage: Stage, pipeline: Pipeline) -> dict[str, Any]:
         "secrets": stage.secret and {stage.secret: SECRETS[stage.secret]},
         "checkpoint": stage.checkpoint is not None and ({"path": stage.checkpoint} if stage.checkpoint else True),
         "retry": stage.checkpoint is not None and {"max": 1, "backoff": "1ms", "causes": [1]},
+        "accept_doubts": ["stale_copy"],  # Each program reads all of its files, to show that its copy is private.
         "foreach": stage.fanout == "foreach" and list(ITEMS),
         "matrix": stage.fanout == "matrix" and {"n": list(ITEMS)},
         "gang": stage.replicas and gang | ({"success": "leader"} if stage.has_leader else {}),
