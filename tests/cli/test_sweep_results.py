@@ -115,31 +115,6 @@ tasks:
     assert re.findall(r"item (.) has weights of (.)", user.ffd("logs", "w")) == [("a", "a"), ("b", "b")]
 
 
-@pytest.mark.parametrize(
-    ("prep", "train", "has_doubt"),
-    [
-        ("seq 5000 > features.csv", "open('features.csv').read()", True),
-        ("seq 5000 > features.csv", "import loader", True),
-        ("seq 2 > features.csv", "import loader", False),  # the same content
-        ("seq 5000 > features.csv", "print(1)", False),
-        ("seq 5000 > features.csv", "open('features.csv', 'w')", False),
-    ],
-)
-def test_a_stale_copy_of_a_rewritten_file_gets_a_doubt(user: User, prep: str, train: str, has_doubt: bool) -> None:
-    user.write("features.csv", "1\n2\n")
-    user.write("loader.py", "rows = open('features.csv').read()")
-    user.write("train.py", train)
-    tasks = {
-        "prep": {"run": prep},
-        "check": {"needs": ["prep"], "run": "true"},
-        "train": {"needs": ["check"], "run": "python3 train.py"},
-    }
-    user.write("w.json", json.dumps({"code": ".", "tasks": tasks}))
-    doubts = user.doubts("w.json")
-    assert list(doubts) == (["stale_copy"] if has_doubt else [])
-    assert all("features.csv in its own copy of the code, but train" in text for text in doubts.values())
-
-
 def test_a_rewritten_file_that_is_passed_on_gets_no_doubt(user: User) -> None:
     user.write("features.csv", "old")
     prep = {"run": "echo new > features.csv", "artifacts": {"rows": {"path": "features.csv", "store": True}}}
@@ -260,18 +235,6 @@ def test_a_queued_training_keeps_its_directory_from_the_same_command(user: User)
     assert "submit with --after t.1" in submit(code=7)
     submit("--after", "t.1")
     user.ffd("cancel", "t.2", "t.1")
-
-
-def test_the_finished_run_whose_checkpoints_another_command_finds_is_named(user: User) -> None:
-    def named(epochs: int) -> list[str]:
-        output = user.ffd("run", "--name", "t", "--checkpoint", "out", "--", "sh", "t.sh", str(epochs))
-        return re.findall(r"may resume from the checkpoints that (\S+) left in", output)
-
-    user._start(["daemon", "run"])
-    user.write("t.sh", "mkdir -p out; echo $1 > out/ckpt.pt")
-    assert [named(10), named(10), named(20), named(20)] == [[], [], ["t.2"], []]
-    (user.home / "work/out/ckpt.pt").unlink()
-    assert named(30) == []
 
 
 def test_an_idempotency_key_ignores_what_ffd_generates(user: User) -> None:

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ffd.runner.artifacts.gang_changes import name_of_rank
 from ffd.sdk.blob_store.manifest import DIRECTORY, EXECUTABLE, FILE, LINK, Entry
 
 REGULAR = (FILE, EXECUTABLE)
@@ -28,7 +29,7 @@ class Listing(NamedTuple):
         skipped: The paths that cannot be stored.
         untouched: The files that the replica started with and has not changed.
         deleted: The files that it started with and has deleted.
-        hashes: The SHA-256 of each file that it started with and has changed.
+        hashes: The SHA-256 of each file that it started with and has changed, and of some small files.
     """
 
     entries: list[Entry]
@@ -39,7 +40,7 @@ class Listing(NamedTuple):
 
 
 class Conflict(NamedTuple):
-    """An entry of `rank` that is left out. If `may_be_equal`, only its content can tell it from the winner's."""
+    """An entry of `rank` whose path is taken. If `may_be_equal`, only its content can tell it from the winner's."""
 
     path: str
     rank: int
@@ -67,6 +68,7 @@ class MergedTree:
         self._entries = {entry.path: entry for entry in own.entries}
         self._children = Counter(map(_parent, [*self._entries, *own.skipped]))
         self._own, self._hash_own = own, hash_own
+        self._digests: dict[str, str] = {}  # of the other ranks' entries; "" if unknown
         self._initial = {*own.untouched, *own.deleted, *own.hashes}
         self._untouched = set(own.untouched)
 
@@ -94,14 +96,21 @@ class MergedTree:
         """Merge one entry, and return whether it is part of the tree. `digest` is its value in `Listing.hashes`."""
         path = theirs.path
         if (ours := self._entries.get(path)) is not None:
+            if path.endswith(name_of_rank("", rank)):
+                raise NeedsFiles  # The program may have used the name that a conflict needs.
             if ours.kind == theirs.kind == DIRECTORY:
                 return True
             if LINK in (ours.kind, theirs.kind) and (ours != theirs or path in self._untouched):
                 raise NeedsFiles  # Links are compared by what they lead to.
             may_be_equal = ours.kind in REGULAR and theirs.kind in REGULAR and ours.size == theirs.size
             if path not in self._untouched:
+                if may_be_equal and digest:
+                    winner_digest = self._digests[path] if self.owners[path] else self._hash_own(path)
+                    may_be_equal = winner_digest in ("", digest)
                 if ours.kind != LINK:
                     self.conflicts.append(Conflict(path, rank, self.owners[path], may_be_equal))
+                if path and theirs.kind in REGULAR and not may_be_equal:
+                    self._place(rank, theirs._replace(path=name_of_rank(path, rank)), "")
                 return False
             if may_be_equal and not digest:
                 raise NeedsFiles  # That replica did not start with this file.
@@ -109,6 +118,7 @@ class MergedTree:
                 return False
             self._remove(path)
         self._entries[path], self.owners[path] = theirs, rank
+        self._digests[path] = digest
         self._children[_parent(path)] += 1
         return True
 
