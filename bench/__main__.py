@@ -28,6 +28,7 @@ BENCHES = (
     "named_files",  # Daemon CPU time for a fan-out whose command names files, against 0.5.0.
     "snapshot_submission",  # CPU time of `ffd submit` with a snapshot of 5,000 files, against 0.10.0.
     "source_submission",  # CPU time of `ffd submit` without `code` from 5,000 source files, against 0.11.0.
+    "source_tasks",  # Time of a Python task without `code` in projects of 300 and 5,000 files, against 0.12.0.
     "source_growth",  # Disk space of the submitted files of 2,000 jobs with edits. `source_growth 10` is a tenth.
     "sorted_runs",  # Daemon CPU time for a repeated `ffd ls --sort`, at 5,000 and 10,000 runs.
     "executable",  # Start of `ffd ls` from the single executable, against a pip installation.

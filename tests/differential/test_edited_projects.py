@@ -1,4 +1,4 @@
-"""A job does what its command does in a terminal. After a person's edit, it gets the submitted text or fails clearly."""
+"""A job does what it does in a terminal. After a person's edit, it gets the submitted text or fails clearly."""
 
 import os
 import shutil

@@ -597,6 +597,18 @@ def test_code_beyond_the_size_limit_fails_only_a_task_that_uses_its_edit(daemon)
         assert page_of(daemon, run)["state"] == "failed" and causes(daemon, run)["t"][0] == "input"
 
 
+@pytest.mark.safety
+def test_programs_that_threads_start_write_outputs(daemon):
+    program = """import concurrent.futures, subprocess
+def change(n):
+    subprocess.run(['sed', '-i', 's/old/new/', f'{n}.yaml'], check=True)
+    return open(f'{n}.yaml').read()
+with concurrent.futures.ThreadPoolExecutor(8) as pool:
+    print(*pool.map(change, range(40)))"""
+    write({"t.py": program, **{f"{n}.yaml": "old" for n in range(40)}})
+    assert printed(daemon, submit(daemon, {"t": {"run": "python3 t.py"}})) == ["new"] * 40
+
+
 def test_a_job_gets_the_submitted_commit(daemon):
     write({"t.py": "import os; print(os.environ['FFD_CODE_COMMIT'])"})
     git = "git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm a; git rev-parse HEAD"

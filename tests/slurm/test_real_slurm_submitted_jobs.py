@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 from support import pytorch
+from support.differential.edited_projects import PROGRAMS, Comparison, install_gate, plain_environment
 from support.e2e import edited_trainings
 from support.slurm.slurm_user import slurm_user, until
 
@@ -101,6 +102,45 @@ def test_edits_in_the_queues_of_ffd_and_slurm_do_not_reach_a_job():
         assert "job.sh changed after submission; this task runs the submitted text" in user.ffd("logs", "w/task")
         assert doubts(user, "nested-task") == {} and "got old old old" in user.ffd("logs", "nested-task")
         assert (user.wait("nested-batch"), user.causes("nested-batch")["t", 0]) == ("failed", ["input"])
+
+
+@pytest.mark.full
+def test_a_job_script_gets_its_own_writes_and_no_edit_from_the_queue():
+    with slurm_user(SETTINGS) as user:
+        files = {"gen.py": "N = 'stale'", "prompt.txt": "old", "use.py": "import gen; print('got', gen.N)"}
+        for name, text in files.items():
+            user.cluster.run("tee", name, input=text)
+        read_prompt = "python3 -c \"print('got', open('prom' + 'pt.txt').read())\""
+        write_script(user, "job.sh", f"sed -i s/stale/first/ ge*.py; python3 use.py; {read_prompt}; echo N=2 >gen.py")
+        user.start_daemon()
+        user.occupy("--nodes=4", "--exclusive")
+        tasks = {"batch": {"sbatch": ["job.sh"]}, "next": {"needs": ["batch"], "run": f"python3 use.py; {read_prompt}"}}
+        user.submit({"name": "w", "tasks": tasks})
+        until(lambda: "submitted Slurm job" in user.ffd("logs", "w"), "the job")
+        (user.home / "prompt.txt").write_text("new")
+        time.sleep(2)  # Slurm's start times are whole seconds.
+        user.cluster.run("scancel", "--name=other", as_root=True)
+
+        assert doubts(user, "w") == {}
+        lines = user.ffd("logs", "w").splitlines()
+        assert [line.split()[-1] for line in lines if "got " in line] == ["first", "old", "2", "old"]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(3600)
+def test_hard_programs_do_what_they_do_in_a_terminal():
+    def run(*argv, cwd, env):
+        return user.cluster.run(*argv, cwd=cwd, env=env, check=False)
+
+    with slurm_user(SETTINGS) as user:
+        programs = plain_environment(user.home / "env")
+        install_gate(programs)
+        user.start_daemon()
+        for name, program in PROGRAMS.items():
+            if not program.needs_tools and not program.program:
+                Comparison(program, user.home / name, programs, run, partial(user.ffd, check=False)).check(
+                    ["none", "wait"]
+                )
 
 
 @pytest.mark.full

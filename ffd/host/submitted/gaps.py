@@ -42,7 +42,7 @@ class Gaps:
         self._attempt = attempt
         self._pid = getpid()
         self._parent = os.environ.get(PARENT_VARIABLE)
-        self._is_step = False
+        self.is_step = False
         self._ancestors_work: list[bytes] | None = None
         self._has_gap = False
         self._children: dict[object, Callable[[], Popen[bytes] | None] | None] = {}  # those that keep the gap open
@@ -72,19 +72,19 @@ class Gaps:
                 view.activity.remove(attempt, kind, process)
         if sys.platform == "linux" or not _is_in_background():
             view.activity.add(self._attempt, STEP, _process_name())
-            self._is_step = True
+            self.is_step = True
 
     def end(self) -> None:
         """Hand over to the program that waits for this process, or that replaces it."""
-        if self._is_step and getpid() == self._pid:
+        if self.is_step:
             self.scan(self._view.changed_keys())
             self._view.activity.remove(self._attempt, STEP, _process_name())
-            self._is_step = False
+            self.is_step = False
 
     def scan(self, keys: list[str]) -> None:
         """Scan in the middle of this process. Its time was a gap if other programs ran beside it, as with `make -j`."""
         work = self._ancestors_work
-        if work is not None and getpid() == self._pid:
+        if work is not None:
             self._ancestors_work = self._work_of_ancestors()
         self._view.scan(keys, FOREVER_NS if work == self._ancestors_work else 0)
 
@@ -135,8 +135,11 @@ class Gaps:
             self._has_gap = False
 
     def forget_children(self) -> None:
-        """Start afresh in a forked process, which has no children."""
-        self._children, self._services, self._has_gap = {}, [], False
+        """Start afresh in a forked process, which has no children and is no step."""
+        self._children = {}
+        self._services = []
+        self._has_gap = self.is_step = False
+        self._ancestors_work = None
 
     def _timed_scan(self, scan: Callable[[list[str]], None]) -> None:
         started_s = monotonic()

@@ -24,7 +24,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from _thread import get_ident
+from _thread import RLock, get_ident
 
 from ffd.host.submitted.activity import Activity, append_entries, read_entries
 from ffd.host.submitted.changes import FOREVER_NS, MIXED, OLDER, REPLACED, SAME, UNSTORED, TaskView
@@ -43,7 +43,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import FrameType
-    from typing import Any
+    from typing import Any, TypeVar
+
+    T = TypeVar("T")
 
 SETTINGS_VARIABLE = "FFD_SUBMITTED"  # NAME=VALUE,NAME=VALUE with percent escapes; a name can repeat
 DIRECTORY_VARIABLE = "FFD_SUBMITTED_HOOK"  # for commands that set PYTHONPATH themselves
@@ -83,6 +85,7 @@ class Hook:
         self._noted: set[tuple[str, str]] = set()  # the verdicts and keys that this process has announced
         self._written_paths: set[str] = set()
         self._written_keys: set[str] = set()
+        self._lock = RLock()  # for `view` and `gaps`. Imports of libraries never wait for it.
         self._busy: set[int] = set()  # the threads that are inside the hook
 
     def guarded(self, work: Callable[..., Any], *arguments: Any) -> Any:
@@ -105,6 +108,18 @@ class Hook:
             return None
         finally:
             self._busy.discard(thread)
+
+    def _locked(self, work: Callable[..., T], *arguments: Any) -> T:
+        with self._lock:
+            return work(*arguments)
+
+    def end(self) -> None:
+        self._locked(self.gaps.end)
+
+    def _forked(self) -> None:
+        self._lock = RLock()
+        self._busy.clear()
+        self.gaps.forget_children()
 
     def note(self, kind: str, value: str) -> None:
         append_entries(self._journal, [f"{kind} {value}"])
@@ -145,7 +160,7 @@ class Hook:
         return path and self._stored.find(path)
 
     def _verdict(self, key: str) -> str:
-        return self.view.verdict(key, self.gaps.scan) if key and key not in self._written_keys else SAME
+        return self._locked(self.view.verdict, key, self.gaps.scan) if key and key not in self._written_keys else SAME
 
     def older_text(self, file: Any, is_read: bool = True) -> bytes | None:
         """Return the submitted text of an edited file, or None if the task gets the file on the disk.
@@ -170,7 +185,7 @@ class Hook:
         return self._stored.text_of_key(key)
 
     def _has_older_text(self) -> bool:
-        return any(verdict == OLDER for verdict, _ in self._noted)
+        return any(verdict == OLDER for verdict, _ in self._noted.copy())
 
     def added_names(self, directory: Any) -> set[str] | None:
         """Return the modules that a person has added to a directory. They may need edits that the task does not get."""
@@ -256,7 +271,7 @@ class Hook:
         if (is_source or (OLDER, key) in self._noted) and self._verdict(key) == OLDER:
             if is_replaced and os.access(key, os.F_OK):
                 _save_edit(key)
-                self.view.record({key: (REPLACED, REPLACED)})
+                self._locked(self.view.record, {key: (REPLACED, REPLACED)})
             return FOREVER_NS
         origin_ns = self.view.origin_ns(key, self.view.activity.writes()) if is_source else 0
         _, submitted_ns = self._stored.status(key) or (0, 0)
@@ -266,23 +281,24 @@ class Hook:
 
     def _shell_started(self, command: Any) -> None:
         if not self._has_hook("sh", ["sh", "-c", command], None, None):
-            self.gaps.child_started()
+            self._locked(self.gaps.child_started)
 
     def _program_replaced(self, program: Any, arguments: Sequence[Any], env: Any) -> None:
         has_hook = self._has_hook(program, arguments, None, env)
-        self.gaps.end()
-        if not has_hook:
-            self.gaps.child_started()
+        was_step = self.gaps.is_step  # Then the gap around this process goes on.
+        self.end()
+        if not has_hook and not was_step:
+            self._locked(self.gaps.child_started)
 
     def _program_spawned(self, program: Any, arguments: Sequence[Any], env: Any) -> None:
         if not _frame_of("subprocess") and not self._has_hook(program, arguments, None, env):
-            self.gaps.child_started()
+            self._locked(self.gaps.child_started)
 
     def _subprocess_started(self, program: Any, arguments: Sequence[Any], cwd: Any, env: Any) -> None:
         if not self._has_hook(program, arguments, cwd, env):
             frame = _frame_of("subprocess")
             names = frame.f_locals if frame else {}
-            self.gaps.child_started(names.get("self"), is_service=bool(names.get("start_new_session")))
+            self._locked(self.gaps.child_started, names.get("self"), bool(names.get("start_new_session")))
 
     def _has_hook(self, program: Any, arguments: Sequence[Any], cwd: Any, env: Any) -> bool:
         """Return whether a program that is about to start gets the hook. If not, refuse it an edited script."""
@@ -308,17 +324,17 @@ class Hook:
             try:
                 return original(*arguments, **options)
             finally:
-                self.guarded(self.gaps.child_ended, None)
+                self.guarded(self._locked, self.gaps.child_ended, None)
 
         def waitpid(original: Any, *arguments: Any) -> Any:
             result = original(*arguments)
             if result[0]:
-                self.guarded(self.gaps.child_ended, result[0])
+                self.guarded(self._locked, self.gaps.child_ended, result[0])
             return result
 
         replace_in_os("system", system)
         replace_in_os("waitpid", waitpid)
-        os.register_at_fork(after_in_child=self.gaps.forget_children)
+        os.register_at_fork(after_in_child=self._forked)
 
 
 def _frame_of(package: str) -> FrameType | None:
@@ -387,7 +403,7 @@ def start() -> None:
         hook.gaps.child_started()  # Its writes are not observed.
         return
     hook.guarded(hook.gaps.start, "has_shell" in settings, settings["root"][0] if "is_sbatch" in settings else None)
-    atexit.register(hook.guarded, hook.gaps.end)
+    atexit.register(hook.guarded, hook.end)
     handlers = hook.handlers()
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:

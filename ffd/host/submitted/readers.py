@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from ffd.host.submitted.hook import Hook
 
 builtin_open = io.open
+_MODULE_PREFIX = __name__[: -len("readers")]
 _READ_MODES = ("r", "rb", "br", "rt", "tr")
 
 
@@ -49,7 +50,7 @@ class _Replacement:
             return self._call(self.__wrapped__, *arguments, **options)
         except BaseException as error:
             traceback = error.__traceback__
-            while traceback and traceback.tb_frame.f_globals["__name__"].startswith(__name__[: -len("readers")]):
+            while traceback and str(traceback.tb_frame.f_globals.get("__name__")).startswith(_MODULE_PREFIX):
                 traceback = traceback.tb_next  # This hides the hook.
             error.__traceback__ = traceback
             raise
@@ -92,8 +93,8 @@ def patch_readers(hook: Hook) -> None:
     def open_submitted(original: Any, file: Any, mode: Any = "r", *arguments: Any, **options: Any) -> Any:
         had_edits = hook.has_edits
         text = hook.older_text(file) if mode in _READ_MODES else None
-        # tarfile fails if it reads less than the size that it has got from `os.lstat`.
-        if text is not None and (had_edits or sys._getframe(1).f_back.f_globals.get("__name__") != "tarfile"):  # type: ignore[union-attr]
+        # tarfile fails if it reads less than the size that it has got from the original `os.lstat`.
+        if text is not None and (had_edits or sys._getframe(2).f_globals.get("__name__") != "tarfile"):
             arguments = arguments[:5]  # The next one is `opener`.
             options["opener"] = lambda *_: _descriptor_with(text)
         return original(file, mode, *arguments, **options)

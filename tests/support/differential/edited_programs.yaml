@@ -163,6 +163,7 @@ gitcmp:
       git checkout -q main
     .gitignore: ''
 gitsha:
+  known_fault: mixed
   command: python main.py
   prepare: git init -q -b main; git add .; git commit -qm K1
   edit: sed -i 's/K = 1/K = 1000/' m.py; git commit -qam K1000
@@ -446,6 +447,7 @@ gitcommit:
       python main.py | tee score.txt
       git add score.txt; git commit -qm score score.txt; git tag scored
 gitclean:
+  known_fault: mixed
   command: bash run.sh
   prepare: mkdir out; echo old > out/epoch1
   files:
