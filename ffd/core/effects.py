@@ -121,6 +121,7 @@ class Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     packs: tuple[str, ...]
     stored_at_ns: int
     activity: str = ""
+    attempt: str = ""  # its name in the markers of `activity`
     runs: tuple[str, ...] = ()
     outputs: tuple[str, ...] = ()
     runs_only_python: bool = False  # the task's command starts no other program that may write files

@@ -88,7 +88,7 @@ def key_set_in(path: str) -> str:
 
 def env_file_keys(directories: Iterable[str]) -> set[str]:
     """Return the keys in the `.env*` and `*.env` files of these directories, and in the `.env` of each parent."""
-    paths = set()
+    paths: set[str] = set()
     for directory in directories:
         with suppress(OSError):
             names = [name for name in os.listdir(directory) if name.startswith(".env") or name.endswith(".env")]

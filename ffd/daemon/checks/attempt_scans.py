@@ -9,7 +9,9 @@ import shutil
 from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256
+from zlib import crc32
 
+from ffd.core.model import AttemptId
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.activity import COMMAND, GAP, QUEUED, names_in
 from ffd.host.submitted.changes import CHANGES, FOREVER_NS, TaskView
@@ -20,6 +22,11 @@ ACTIVITY = "activity"
 
 def activity_directory(store: str, base_dir: str) -> str:
     return f"{store}/{ACTIVITY}/{sha256(os.fsencode(base_dir)).hexdigest()[:16]}"
+
+
+def attempt_name(attempt: AttemptId) -> str:
+    """Return the name of an attempt in its markers."""
+    return f"{attempt.workflow}.{crc32(attempt.task.encode()):08x}-{attempt.item}-{attempt.attempt}"
 
 
 def begin_gap(view: TaskView, attempt: str, is_sbatch: bool) -> None:

@@ -26,7 +26,7 @@ from ffd.daemon.checks.named_files import launch_words
 from ffd.daemon.checks.python_commands import drops_hook, runs_only_python
 from ffd.host.atomic_file import replace_file
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.changes import MIXED, OLDER, SAME, UNSETTLED, UNSTORED, TaskView
+from ffd.host.submitted.changes import OLDER, SAME, UNSETTLED, TaskView
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.host.submitted.languages import is_foreign_code, is_python
 from ffd.portable.command_words import COMMENT, MAKEFILES, SHELL_SUFFIXES, join_path
@@ -69,7 +69,7 @@ class EditedLaunch:
         self._named = {key: file for key, file in listed.items() if view.stored.text_of_key(key) is not None}
         keys = dict.fromkeys((*listed, *differing[:COMPARED_COUNT]))
         self._verdicts = {key: _verdict(view, key) for key in keys}
-        lost = [key for key in listed if self._verdicts[key] in (MIXED, UNSTORED) and view.is_source(key)]
+        lost = [key for key in listed if view.is_unusable(key, self._verdicts[key])]
         older = [key for key in keys if self._verdicts[key] == OLDER]
         self._texts = {key: self._stored.text_of_key(key) or b"" for key in (*self._named, *older)}
         self._scripts = [key for key in self._named if self._is_foreign_code(key)]

@@ -41,6 +41,7 @@ from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks import attempt_scans
+from ffd.daemon.checks.attempt_scans import attempt_name
 from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT, is_data
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.daemon.checks.reader import FileReader
@@ -50,14 +51,14 @@ from ffd.errors import Unavailable
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.activity import Activity
 from ffd.host.submitted.changes import TaskView
+from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES
 from ffd.host.submitted.selection import SOURCE_SUFFIXES, Selection, is_storable
 from ffd.host.submitted.store import Entry, Files, SourceStore, Submission, delete_copies, statuses_of
 from ffd.host.submitted.texts import StoredSet, key_of
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.records import Changes, Records
-from ffd.plugins.runtime.submitted_hook import WATCHED_SUFFIXES, attempt_name
 from ffd.portable.checkpoint_dir import is_inside
-from ffd.portable.command_words import CODE_SUFFIXES, join_path
+from ffd.portable.command_words import join_path
 
 ENTRIES = "submitted/"  # the prefix of the records that hold the runs' entries
 ROOTS_COUNT = 8  # the submit directory, and working directories
@@ -77,6 +78,7 @@ class _Found(NamedTuple):
     started_at_ns: int
     root: str
     files: Files
+    ignored: set[str]
 
 
 class _Run:
@@ -204,9 +206,12 @@ class SubmittedSources:
                 found = self._search(directory, received_ms)
                 files |= found.files
                 read_at_ns = min(read_at_ns, found.started_at_ns)
-        keys = [key for key in map(key_of, map(visit, scripts)) if key not in files]
+        named = set(map(key_of, map(visit, scripts)))
+        keys = sorted(named - files.keys())
         files |= statuses_of(key for key in keys if is_storable(os.path.realpath(key), base_dir))
-        return self._store.add(project.root, files, read_at_ns) if files else Submission(read_at_ns)
+        if not files:
+            return Submission(read_at_ns)
+        return self._store.add(project.root, files, read_at_ns, without_text=project.ignored - named)
 
     def _search(self, directory: str, received_ms: float) -> _Found:
         found = self._found.get(directory)
@@ -214,7 +219,9 @@ class SubmittedSources:
             started_ms = self._deps.clock.monotonic_ms()
             started_at_ns = self._now_ns()
             selection = Selection(directory, own=os.path.realpath(f"{self._store.path}/../.."))
-            found = _Found(started_ms, started_at_ns, selection.root, statuses_of(selection.files))
+            found = _Found(
+                started_ms, started_at_ns, selection.root, statuses_of(selection.files), selection.ignored_settings
+            )
             if len(self._found) >= REMEMBERED_COUNT:
                 self._found.clear()
             self._found[directory] = found
@@ -259,7 +266,7 @@ class SubmittedSources:
             return None
         view = self._view(live.row, run.stored, run.entry.submissions[-1], _outputs(run, live))
         if not run.stored.has_index and (live.row.first_attempt_at_ms or live.row.after_runs):
-            view.source_suffixes = CODE_SUFFIXES  # Tasks of 0.12.0 have made no scans, and may have written settings.
+            view.source_suffixes = RUN_SUFFIXES  # Tasks of 0.12.0 have made no scans, and may have written settings.
         elif all(attempt == launching for attempt in self._launched.get(live.row.id, ())):
             view.may_be_written = partial(_is_new, run.earlier)
         return view
@@ -267,7 +274,7 @@ class SubmittedSources:
     def _view(self, row: Workflow, stored: StoredSet, submission: Submission, outputs: Iterable[str] = ()) -> TaskView:
         activity = Activity(attempt_scans.activity_directory(stored.store, row.base_dir))
         runs = [str(row.id), *(str(each.workflow) for each in row.after_runs)]
-        return TaskView(stored, submission.read_at_ns, activity, runs, CODE_SUFFIXES, WATCHED_SUFFIXES, outputs)
+        return TaskView(stored, submission.read_at_ns, activity, runs, RUN_SUFFIXES, WATCHED_SUFFIXES, outputs)
 
     def is_unreadable(self, unread: Sequence[str]) -> bool:
         """Return whether the stored text itself is among the paths that `prepare` could not read."""
@@ -303,6 +310,7 @@ class SubmittedSources:
             packs=tuple(run.stored.packs),
             stored_at_ns=view.stored_at_ns,
             activity=view.activity.directory,
+            attempt=attempt_name(attempt),
             runs=tuple(view.runs),
             outputs=view.outputs,
             runs_only_python=runs_only_python(launch, {}),

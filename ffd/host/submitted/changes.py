@@ -145,6 +145,10 @@ class TaskView:
         """Return whether a file is code or settings. Native code hardly ever writes those."""
         return key.endswith(self.source_suffixes) or self.is_code(key)
 
+    def is_unusable(self, key: str, verdict: str) -> bool:
+        """Return whether a task that uses a file must fail, because it would run what was not submitted."""
+        return verdict == MIXED or (verdict == UNSTORED and self.is_code(key))
+
     def origin_ns(self, key: str, writes: dict[str, dict[str, int]]) -> int | None:
         """Return the time of the last version of a file that no task wrote, or None if that is the current one.
 
@@ -229,7 +233,7 @@ class TaskView:
         self.record({key: (versions[key], verdict) for key, verdict in verdicts.items()})
 
         data = [key for key in new if key not in verdicts]
-        edit_times = self._source_edit_times() if data else []
+        edit_times = [_changed_ns(key) for key in sources if verdicts[key] in EDITS and self.stored.find(key)]
         self.record({key: (versions[key], self._verdict_of_data(key, edit_times, bool(gaps))) for key in data})
         # A gap that changes code, such as `git checkout`, concerns no other run.
         shared = written | (in_gap if sources.isdisjoint(in_gap) else set())
@@ -284,10 +288,6 @@ class TaskView:
         if any(abs(changed_ns - at_ns) < NEAR_NS for at_ns in edit_times):
             return OLDER
         return OUTPUT if is_other_run_in_gap else UNSETTLED
-
-    def _source_edit_times(self) -> list[int]:
-        edited = [key for key, versions in self._decided.items() if versions.get(version_of(key)) in EDITS]
-        return [_changed_ns(key) for key in edited if self.is_source(key) and self.stored.find(key)]
 
     # ---------------------------------------------------------------------------------------------------------- storage
 

@@ -27,7 +27,7 @@ import sys
 from _thread import RLock, get_ident
 
 from ffd.host.submitted.activity import Activity, append_entries, read_entries
-from ffd.host.submitted.changes import FOREVER_NS, MIXED, OLDER, REPLACED, SAME, UNSTORED, TaskView
+from ffd.host.submitted.changes import FOREVER_NS, OLDER, REPLACED, SAME, UNSTORED, TaskView
 from ffd.host.submitted.gaps import Gaps
 from ffd.host.submitted.readers import (
     DeletedModules,
@@ -176,7 +176,7 @@ class Hook:
         if verdict == SAME or _is_version_control():
             return None
         if is_read:
-            if verdict == MIXED or (verdict == UNSTORED and (self.view.is_source(key) or self._has_older_text())):
+            if self.view.is_unusable(key, verdict) or (verdict == UNSTORED and self._has_older_text()):
                 self._refuse(key)
             self._note_once(verdict, key)
         if verdict != OLDER:

@@ -70,10 +70,13 @@ class Selection:
     Attributes:
         root: The root of the repository that manages `directory`, or else `directory`.
         files: The absolute paths of the selected files.
+        ignored_settings: Those of them that git ignores, such as `local.yaml`. They may have keys, so their text is not
+            stored, but a task must not combine their edits with older code.
     """
 
     def __init__(self, directory: str, own: str) -> None:
         self.root = self._directory = visit(directory)
+        self.ignored_settings: set[str] = set()
         self._own = own
         self._home = home_directory()
         self._tracked: str | None = None  # each path of git's index between NULs; None outside a repository
@@ -111,7 +114,9 @@ class Selection:
                 count += len(entries)
         ignored = self._ignored(entry.path for _, entries in listings for entry in entries)
         for crowding, entries in listings:
-            self._add(crowding, [entry for entry in entries if entry.path not in ignored])
+            settings = {entry.path for entry in entries if entry.name.endswith(SETTINGS_SUFFIXES) and entry.is_file()}
+            self.ignored_settings |= settings & ignored
+            self._add(crowding, [entry for entry in entries if entry.path not in ignored or entry.path in settings])
 
     def _list(self, directory: str) -> list[os.DirEntry[str]]:
         """Return the wanted entries of a directory. A data set and a Python environment have none."""

@@ -14,7 +14,7 @@ import os
 import threading
 import time
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
@@ -102,7 +102,7 @@ class _NewPack:
             if size_of(pack) < int(offset) + int(size):
                 raise DamagedError(earlier.store)
 
-    def add_files(self, files: Files, read_at_ns: int) -> dict[str, str]:
+    def add_files(self, files: Files, read_at_ns: int, without_text: Container[str]) -> dict[str, str]:
         """Return the row of each file. Code and settings get their text stored first, and then the smallest files."""
         rows = {}
         left_bytes = TOTAL_BYTES
@@ -110,7 +110,7 @@ class _NewPack:
             status = files[key]
             signature = signature_of(status)
             earlier_signature, digest, place = self._rows.get(key, ("", "", ""))
-            if status.st_size > min(FILE_BYTES, left_bytes):
+            if status.st_size > min(FILE_BYTES, left_bytes) or key in without_text:
                 digest = place = ""
             elif signature != earlier_signature or not digest:
                 try:
@@ -174,7 +174,7 @@ class SourceStore:
         self._lock = threading.Lock()  # keeps `delete_unused` from removing a set that `add` builds on
         self.unaccepted: WeakSet[Submission] = WeakSet()
 
-    def add(self, root: str, files: Files, read_at_ns: int) -> Submission:
+    def add(self, root: str, files: Files, read_at_ns: int, without_text: Container[str] = ()) -> Submission:
         """Store the `files` of the project in `root`. Read only those that have changed since its latest set."""
         for directory in (visit(self._packs_dir), f"{self.path}/{MARKS}", self._entries_dir):
             for each in reversed((Path(directory), *Path(directory).parents[:2])):
@@ -190,7 +190,7 @@ class SourceStore:
             pack = _NewPack(name, StoredSet(self.path, submission.packs[:-1]))
         except OSError:  # The latest set is damaged.
             pack = _NewPack(name, StoredSet(self.path, ()))
-        if pack.add_list(pack.add_files(files, read_at_ns)):
+        if pack.add_list(pack.add_files(files, read_at_ns, without_text)):
             replace_file(f"{visit(self._packs_dir)}/{name}", bytes(pack.content), durable=True, mode=0o600)
             latest = name
         with self._lock:

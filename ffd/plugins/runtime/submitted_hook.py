@@ -10,18 +10,16 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
 | An edited file of the command, and a Python that lacked the hook  | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
-| Data that a person or native code changed while Python ran        | Gets a doubt                                  |
+| Data that changed while Python ran, or an edit without its text   | Gets a doubt                                  |
 | The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
 """
 
 import os
 from collections.abc import Iterable, Sequence
-from zlib import crc32
 
 from msgspec.structs import replace
 
 from ffd.core.effects import Launch, SubmittedFile
-from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.core.text import some
 from ffd.core.workflow.doubts import new_doubt
@@ -29,19 +27,17 @@ from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 from ffd.host.file_changes.submitted import doubt_about_edits
 from ffd.host.submitted import changes, hook
 from ffd.host.submitted.activity import Activity
-from ffd.host.submitted.languages import is_foreign_code
+from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES, is_foreign_code
 from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.recorded_reads import encode_settings
-from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
+from ffd.portable.command_words import RUN_SUFFIXES
 
 SUFFIX = ".submitted"
 # The entries that the journal starts with, for the edits that the daemon found at the launch (see `Submitted`).
 NAMED, IMPORTED, OTHER = "named", "imported", "other"
 CACHED = "cached"  # The task has `cache`.
 BRANCHES = "branches"  # Its shell code may skip a command.
-# Code, settings and compiled libraries. A change of these while Python runs is an edit (see `changes`).
-WATCHED_SUFFIXES = (*CODE_SUFFIXES, *SETTINGS_SUFFIXES, *MAKEFILES, ".so", ".dylib")
 ADVICE = "run `ffd retry` to use the new text, or submit with `--code .`"
 
 
@@ -53,11 +49,6 @@ class EditedFileError(Unstartable):
 
 def unsupplied_text(paths: Sequence[str]) -> str:
     return f"{some(paths)} changed after submission, and ffd cannot give this task the submitted text; {ADVICE}"
-
-
-def attempt_name(attempt: AttemptId) -> str:
-    """Return the name of an attempt in its markers (see `ffd.host.submitted.activity`)."""
-    return f"{attempt.workflow}.{crc32(attempt.task.encode()):08x}-{max(attempt.item, 0)}-{attempt.attempt}"
 
 
 def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> None:
@@ -89,10 +80,10 @@ def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> 
         "stored_at_ns": [str(submitted.stored_at_ns)],
         "activity": [submitted.activity],
         "run": submitted.runs,
-        "attempt": [attempt_name(launch.attempt)],
+        "attempt": [submitted.attempt],
         "root": [launch.base_dir],
         "journal": [prefix + SUFFIX],
-        "code": CODE_SUFFIXES,
+        "code": RUN_SUFFIXES,
         "source": WATCHED_SUFFIXES,
         "output": submitted.outputs,
         "deleted": submitted.deleted,
@@ -127,15 +118,15 @@ def note_job_start(launch: Launch, prefix: str, started_s: int, edited: Sequence
     stored = StoredSet(submitted.store, submitted.packs)
     activity = Activity(submitted.activity)
     view = changes.TaskView(
-        stored, submitted.stored_at_ns, activity, submitted.runs, CODE_SUFFIXES, WATCHED_SUFFIXES, submitted.outputs
+        stored, submitted.stored_at_ns, activity, submitted.runs, RUN_SUFFIXES, WATCHED_SUFFIXES, submitted.outputs
     )
-    view.start_job(attempt_name(launch.attempt), launch.base_dir, started_s * 10**9)
+    view.start_job(submitted.attempt, launch.base_dir, started_s * 10**9)
     entries = []
     others = []
     for file in edited:
         key = stored.find(file.path)
         verdict = view.verdict(key) if key else changes.UNSETTLED
-        if verdict in (changes.MIXED, changes.UNSTORED) and view.is_source(key):
+        if view.is_unusable(key, verdict):
             entries.append((hook.REFUSED, key))
         elif verdict in (changes.UNSETTLED, changes.UNSTORED):
             others.append(file)
@@ -168,7 +159,7 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
 
     expected = [path for kind in ((NAMED,) if has_hook else (NAMED, IMPORTED, OTHER)) for path in paths.get(kind, ())]
     doubts = exited.doubts
-    if doubt := doubt_about_edits(paths.get(changes.UNSETTLED, ())):
+    if doubt := doubt_about_edits([*paths.get(changes.UNSETTLED, ()), *paths.get(changes.UNSTORED, ())]):
         doubts += (doubt,)
     elif bypassed := [path for path in expected if path not in opened]:
         text = f"{some(bypassed)} changed after submission, and the task may have got the new content"

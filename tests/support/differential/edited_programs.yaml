@@ -702,6 +702,7 @@ torchsave:
       torch.save(torch.tensor(7 * m.K), 'model.pt'); print('RESULT', int(torch.load('model.pt')))
     .gitignore: ''
 nativewrite:
+  known_fault: mixed
   command: python main.py
   files:
     main.py: |
@@ -744,6 +745,7 @@ teeappend:
       python -c 'import m; print("RESULT", m.K, *open("score.txt").read().split())'
     score.txt: "0\n"
 nativestep:
+  known_fault: mixed
   command: bash run.sh
   files:
     main.py: |
@@ -755,6 +757,7 @@ nativestep:
       python -c 'import m; print("RESULT", m.K, *open("score.txt").read().split())'
     score.txt: "0\n"
 server:
+  known_fault: newer
   command: bash run.sh
   files:
     main.py: |
@@ -768,6 +771,7 @@ server:
       kill $!
     score.txt: "0\n"
 killed:
+  known_fault: newer
   command: bash run.sh
   files:
     main.py: |
