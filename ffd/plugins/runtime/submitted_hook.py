@@ -31,7 +31,6 @@ from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES, is_fore
 from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.recorded_reads import encode_settings
-from ffd.portable.command_words import RUN_SUFFIXES
 
 SUFFIX = ".submitted"
 # The entries that the journal starts with, for the edits that the daemon found at the launch (see `Submitted`).
