@@ -146,6 +146,15 @@ class FailureArtifactsStored(Report, frozen=True, gc=False):
     values: dict[str, Any]
 
 
+class Observed(msgspec.Struct, frozen=True, gc=False):
+    """What the read recorder saw, besides the files that it has versions of (see `host.file_changes.unnamed_paths`)."""
+
+    paths: tuple[str, ...] = ()  # databases, and patterns for directories with too many reads
+    sources: tuple[str, ...] = ()  # the code and settings that Python opened
+    is_incomplete: bool = False  # the log lacks reads
+    is_pure_python: bool = False  # Python loaded no native library and started no program
+
+
 class ReplicaExited(Report, frozen=True, gc=False):
     """A replica is confirmed to have exited.
 
@@ -177,6 +186,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
             read it before writing, or opened it as a SQLite database. Only the daemon uses this field.
         imports: The paths of the top-level modules that a recorded replica imported from installed packages, each with
             the Unix time of its first import in nanoseconds, or 0 if that is unknown. Only the daemon uses this field.
+        observed: What else the recorder saw. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
         hint: See `Cause.hint`. It counts only if the replica failed.
@@ -210,6 +220,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     writes: dict[str, bool] | None = None
     hint: str = ""
     imports: dict[str, int] | None = None
+    observed: Observed = Observed()
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

@@ -12,6 +12,10 @@ The processes of a replica append to one log just before each access, so a fork,
     open("model.pkl", "wb")     w       model.pkl       -                       or `a` if it appends
     sqlite3.connect("runs.db")  s       runs.db         -
     import yaml                 p       /site/yaml      1700000000000000000     an installed top-level module, and when
+    open("data/900.txt")        m       data/*.txt      -                       more reads than the limits allow
+    open("conf/data.yaml")      c       conf/data.yaml  -                       code or settings, which may name data
+    os.getenv("SEED")           v       SEED            -                       an unset variable; `w` if it is withheld
+    os.system("wc -l a.txt")    n       -               -                       other code than Python may read files
 
 A name is relative if the file is in the *project*: the submit directory or the copy of the snapshot.
 `plugins.runtime.recorded_reads` sets up the recording and reads the log.
@@ -43,7 +47,12 @@ APPENDS = "a"  # the value of a write that keeps the old content
 CONNECTED = "s"  # a SQLite database, which may be read or written
 IMPORTED = "p"
 EXPECTED = "e"  # the names that the run's outputs will add to a listed directory
-DROPPED = "d"  # the first read that exceeded a limit
+DROPPED = "d"  # a read that no other entry stands for
+MANY = "m"
+SOURCE = "c"
+VARIABLE = "v"
+NATIVE = "n"
+WITHHELD = "w"  # the value of a variable that only the submitter's terminal has
 OPTIONAL = "?"  # starts the version of a file whose absence is no change, because it may be temporary or node-local
 
 READS_COUNT = 1_000
@@ -51,11 +60,11 @@ DIRECTORY_READS_COUNT = 20  # applies after half of `READS_COUNT`, so that a dat
 WRITES_COUNT = 2_000
 DATABASES_COUNT = 20
 IMPORTS_COUNT = 500
-LOG_BYTES = 4 << 20
+LOG_BYTES = 4 << 20  # A full log is incomplete.
 HASHED_FILE_BYTES = 16 << 20
 HASHED_TOTAL_BYTES = 64 << 20  # for each process; after that, only small files are hashed
 SMALL_FILE_BYTES = 64 << 10
-NAMES_COUNT = 100_000  # A larger directory is not recorded.
+NAMES_COUNT = 100_000  # A larger directory is logged as a pattern.
 LOGGED_NAMES_CHARS = 3_000
 CHUNK_BYTES = 64 << 10
 MIN_SECRET_CHARS = 6
@@ -71,6 +80,28 @@ _IMPORT_SYSTEM = (
     "importlib_metadata",
     "pkg_resources",
 )
+_NATIVE_EVENTS = ("ctypes.dlopen", "os.exec", "os.posix_spawn", "os.system", "subprocess.Popen")
+_INTERMEDIARIES = ("os.", "collections.abc.", "_collections_abc.", "posixpath.", "_ffd_submitted_")
+_SETTINGS_LIBRARIES = ("omegaconf.", "click.core", "typer.core", "decouple", "environs")  # look up what a program asks
+
+
+def suffix_of(path: str) -> str:
+    """Return the suffix that gives a file's type, or "" if it has none that a pattern can hold."""
+    suffix = os.path.splitext(path)[1]
+    return suffix if suffix[1:].isalnum() else ""
+
+
+def pattern_of(name: str) -> str:
+    """Return a pattern for the files of the same directory and type. No pattern matches a hidden file."""
+    directory, separator, base = name.rpartition("/")
+    return name if base.startswith(".") else f"{directory}{separator}*{suffix_of(base)}"
+
+
+def withheld_message(name: str) -> str:
+    return (
+        f"the program reads {name}, which a cached task does not inherit from your terminal; pass a value with `env` "
+        "or a parameter, or set `accept_doubts: [missing_variable]` to run without it"
+    )
 
 
 def file_version(path: str, is_hashed: bool) -> str:
@@ -125,16 +156,10 @@ class _Log:
     def __init__(self, path: str) -> None:
         self.path = path
         self._offset = 0
-        self._has_dropped = False
         self._read: set[str] = set()
         self._written: set[str] = set()
-        self._connected: set[str] = set()
-        self._imported: set[str] = set()
+        self._others: set[tuple[str, str]] = set()  # kind and name
         self._directory_counts: dict[str, int] = {}
-
-    @property
-    def is_full(self) -> bool:
-        return self._has_dropped and len(self._read) >= READS_COUNT
 
     def claim(self, kind: str, name: str) -> bool:
         """Return whether to log an access, and note it. This is true only once, so the recorder cannot recurse."""
@@ -144,11 +169,15 @@ class _Log:
         if not self._needs(kind, name):
             return False
         if kind in (READ, LISTED) and not self._has_room(name):
-            self._has_dropped = True
-            self.append(DROPPED, name, "-")
+            self.add(MANY, pattern_of(name) if kind == READ else f"{name}/*")
             return False
         self._note(kind, name)
         return True
+
+    def add(self, kind: str, name: str, value: str = "-") -> None:
+        """Log an access, unless that was done before."""
+        if self.claim(kind, name):
+            self.append(kind, name, value)
 
     def append(self, kind: str, name: str, value: str) -> None:
         fd = open_fd(self.path, os.O_WRONLY | os.O_APPEND)
@@ -162,11 +191,9 @@ class _Log:
             return False
         if kind == WRITTEN:
             return name in self._read or len(self._written) < WRITES_COUNT
-        if kind == IMPORTED:
-            return name not in self._imported
-        if kind == CONNECTED:
-            return name not in self._connected and len(self._connected) < DATABASES_COUNT
-        return name not in self._read and (self._has_room(name) or not self._has_dropped)
+        if kind == READ and (MANY, pattern_of(name)) in self._others:
+            return False
+        return name not in self._read if kind in (READ, LISTED) else (kind, name) not in self._others
 
     def _has_room(self, name: str) -> bool:
         if len(self._read) >= READS_COUNT:
@@ -177,12 +204,8 @@ class _Log:
     def _note(self, kind: str, name: str) -> None:
         if kind == WRITTEN:
             self._written.add(name)
-        elif kind == CONNECTED:
-            self._connected.add(name)
-        elif kind == IMPORTED:
-            self._imported.add(name)
-        elif kind == DROPPED:
-            self._has_dropped = True
+        elif kind not in (READ, LISTED):
+            self._others.add((kind, name))
         elif name not in self._read:
             self._read.add(name)
             directory = name.rpartition("/")[0]
@@ -263,6 +286,11 @@ class _Scope:
                 return path[len(root) :] or "."
         return path
 
+    def source_name(self, path: str) -> str:
+        """Return the name of the user's own code or settings, even if the key covers them. Return "" for a library."""
+        scratch = next((root for root in self.scratch if path.startswith(root)), "")
+        return path[len(scratch) :] if scratch and not self.is_library(path) else self.name_of(path)
+
     def is_input(self, path: str) -> bool:
         """Return whether a path is neither an output, nor covered by the key, nor code that the key ignores."""
         inside = f"{path}/"
@@ -281,6 +309,7 @@ class _Recorder:
         self._started_ns = int(settings["started_ns"][0])
         self._source_suffixes = tuple(settings["source_suffix"])
         self._shared_devices = {stat(path).st_dev for path in settings.get("shared", ()) if os.path.exists(path)}
+        self._withheld = set(settings.get("withheld", ()))
         self._hashed_bytes = 0
         self._imported: set[str] = set()
         self._follows_code = "ignored_suffix" not in settings
@@ -302,7 +331,21 @@ class _Recorder:
             "os.remove": self._written,
             "shutil.rmtree": self._written,
             "sqlite3.connect": self._connected,
+            "variable": self._looked_up,
+            **dict.fromkeys(_NATIVE_EVENTS, self._left_python),
         }
+
+    def _looked_up(self, name: str) -> None:
+        """Log an unset variable that the user's own code has looked up, and stop the program if it is withheld."""
+        caller = _caller(sys._getframe(3))
+        module = caller.get("__name__") or ""
+        path = caller.get("__file__")
+        is_own = self._scope.source_name(os.path.abspath(path)) if path else module == "__main__"
+        if name.startswith("FFD_") or not (is_own or module.startswith(_SETTINGS_LIBRARIES)):
+            return
+        self._log.add(VARIABLE, name, WITHHELD if name in self._withheld else "-")
+        if name in self._withheld:
+            raise SystemExit(f"ffd: {withheld_message(name)}")
 
     def _opened(self, target: Any, mode: str | None, flags: int) -> None:
         if isinstance(target, int) or target is self._log.path:
@@ -313,9 +356,9 @@ class _Recorder:
             return
         if isinstance(target, str) and target.endswith((".py", ".pyc")):
             self._note_import(_source_of(target) if target.endswith(".pyc") else target)
-        if self._log.is_full:
-            return
         path, name = self._locate(target)
+        if path.endswith((*self._source_suffixes, ".json")) and self._scope.source_name(path):
+            self._log.add(SOURCE, self._scope.source_name(path))
         if not name or not self._scope.is_input(path):
             return
         status = stat(path)
@@ -336,9 +379,14 @@ class _Recorder:
         except OSError:  # The file is gone, or the disk is full.
             pass
 
+    def _left_python(self, *arguments: Any) -> None:
+        self._log.add(NATIVE, "-")
+
     def _imported_extension(self, module: str, path: str | None, *search: Any) -> None:
         if path:  # Only an extension module has one. The others are opened.
             self._note_import(path)
+            if "/lib-dynload/" not in path:  # the standard library
+                self._left_python()
 
     def _note_import(self, path: str) -> None:
         if not self._follows_code or len(self._imported) >= IMPORTS_COUNT:
@@ -346,11 +394,10 @@ class _Recorder:
         module = self._scope.installed_module(path)
         if module and module not in self._imported:
             self._imported.add(module)
-            if self._log.claim(IMPORTED, module):
-                self._log.append(IMPORTED, module, str(time_ns()))
+            self._log.add(IMPORTED, module, str(time_ns()))
 
     def _listed(self, target: Any) -> None:
-        caller = sys._getframe(2).f_globals.get("__name__", "")
+        caller = _caller(sys._getframe(2)).get("__name__", "")
         if isinstance(target, int) or any(module in caller for module in _IMPORT_SYSTEM):
             return
         path, name = self._locate(target or ".")
@@ -362,6 +409,7 @@ class _Recorder:
             return
         names = names_below(name, self._snapshot) if self._is_copy(name) else names_in(path)
         if len(names) > NAMES_COUNT:
+            self._log.add(MANY, f"{name}/*")
             return
         for output in self._scope.outputs:
             self._written(output)
@@ -386,16 +434,16 @@ class _Recorder:
         if (dir_fd is not None and dir_fd >= 0) or ".pyc" in os.fsdecode(target):
             return
         _, name = self._locate(target)
-        if name and self._log.claim(WRITTEN, name):
-            self._log.append(WRITTEN, name, value)
+        if name:
+            self._log.add(WRITTEN, name, value)
 
     def _connected(self, database: Any) -> None:
         target = os.fsdecode(database)
         if target.startswith("file:"):
             target = target[len("file:") :].partition("?")[0]
         _, name = self._locate(target)
-        if name and target not in ("", ":memory:") and self._log.claim(CONNECTED, name):
-            self._log.append(CONNECTED, name, "-")
+        if name and target not in ("", ":memory:"):
+            self._log.add(CONNECTED, name)
 
     def _locate(self, target: Any) -> tuple[str, str]:
         """Return the absolute path that an access stands for, and its name in the log, which is "" if it has none."""
@@ -431,6 +479,14 @@ class _Recorder:
             return ""
         may_be_node_local = bool(self._shared_devices) and status.st_dev not in self._shared_devices
         return OPTIONAL if may_be_node_local or status.st_ctime_ns >= self._started_ns else ""
+
+
+def _caller(frame: Any) -> dict[str, Any]:
+    """Return the globals of the code that asked for an access, skipping `os` and the hook for submitted text."""
+    while frame.f_back and f"{frame.f_globals.get('__name__')}.".startswith(_INTERMEDIARIES):
+        frame = frame.f_back
+    names: dict[str, Any] = frame.f_globals
+    return names
 
 
 def _installed_packages() -> list[str]:
@@ -486,4 +542,12 @@ def start() -> None:
             except (ValueError, TypeError, AttributeError, NameError, RecursionError, MemoryError):
                 pass
 
+    class Variables(dict):  # type: ignore[type-arg]
+        """The storage of `os.environ`, for which there is no audit event."""
+
+        def __missing__(self, key: bytes) -> bytes:
+            on_event("variable", (os.fsdecode(key),))
+            raise KeyError(key)
+
     sys.addaudithook(on_event)
+    os.environ._data = os.environb._data = Variables(os.environ._data)  # type: ignore[attr-defined]

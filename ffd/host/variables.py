@@ -6,7 +6,7 @@ A task's *inheritance* is one of three levels: only `BASIC_VARIABLES`, also `LIS
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 GPU_LIST = "CUDA_VISIBLE_DEVICES"
 # What every task inherits.
@@ -38,6 +38,11 @@ SESSION_VARIABLE = re.compile(
     r"|PS1|PROMPT_COMMAND|MAIL|MOTD_SHOWN|INVOCATION_ID|JOURNAL_STREAM|MANAGERPID"
     r"|VIRTUAL_ENV_PROMPT|CONDA_(SHLVL|DEFAULT_ENV|PROMPT_MODIFIER)"
 )
+# The shell, a gang or Slurm sets these, whatever the terminal has.
+_ALWAYS_SET = re.compile(
+    r"BASH.*|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|E?UID|PPID|IFS|RANDOM|SECONDS"
+    r"|MASTER_(ADDR|PORT)|NNODES|NPROC_PER_NODE|(NODE_|LOCAL_)?RANK|(LOCAL_)?WORLD_SIZE|PET_.*|PYTHONUNBUFFERED"
+)
 _SLURM_SETTING = re.compile(r"(SLURM|SRUN)_(?!JWT$).*")
 _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 
@@ -52,6 +57,12 @@ def inheritable(environ: Mapping[str, str]) -> dict[str, str]:
         for name, value in environ.items()
         if name and not WITHHELD.fullmatch(name) and not _NOT_UTF8.search(name + value)
     }
+
+
+def meaningful_names(terminal: Iterable[str]) -> list[str]:
+    """Return those of a terminal's variables whose absence may change what a task does."""
+    patterns = (_ALWAYS_SET, SESSION_VARIABLE, WITHHELD)
+    return [name for name in terminal if not any(pattern.fullmatch(name) for pattern in patterns)]
 
 
 def slurm_settings(environ: Mapping[str, str]) -> dict[str, str]:

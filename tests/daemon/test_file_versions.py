@@ -67,7 +67,8 @@ def test_the_stored_versions_of_0_7_keep_their_text(name, text):
 
 
 def test_a_huge_or_endless_directory_costs_bounded_work(tmp_path, monkeypatch):
-    monkeypatch.setattr(sources, "ENTRIES_COUNT", 20)
+    monkeypatch.setattr(sources, "ENTRIES_COUNT", 50)
+    monkeypatch.setattr(sources, "SMALL_TREE_COUNT", 20)
     monkeypatch.setattr(sources, "file_version", Mock(wraps=sources.file_version))
     for name in ("huge", "endless"):
         (tmp_path / name).mkdir()

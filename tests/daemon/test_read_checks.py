@@ -7,8 +7,8 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
+from ffd.api.submit.unkeyed_files import for_pods
 from ffd.core import events as ev
-from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT
 from ffd.core.effects import ReadsCheck
 from ffd.core.model import AttemptId
 from ffd.core.reports import ChangedReads, ReplicaExited
@@ -35,16 +35,52 @@ def test_the_reads_of_a_gang_survive_a_restart_between_its_exits():
     assert [event.unkeyed.reads for event in cluster.of(ev.ResultKept)] == [{"a": "1:0"}]
 
 
-def test_the_reads_of_a_fan_out_do_not_evict_its_results():
+def test_the_reads_of_a_fan_out_are_stored_whole_and_do_not_evict_its_results():
     cluster = started("foreach: range(20)")
     cluster.state.limits = replace(cluster.state.limits, results_bytes=48_000)
     modules = {f"module{number}.py": "1:0" for number in range(100)}
+    reads = [modules | {f"shard{item}": "1:0"} for item in range(20)]
     for item in range(20):
-        cluster.send(ReplicaExited(AttemptId(1, "t", item, 1), 0, 0, reads=modules | {f"shard{item}": "1:0"}))
-    assert len(cluster.state.result_cache) == 20
-    for item, event in enumerate(cluster.of(ev.ResultKept)):
-        assert f"shard{item}" in event.unkeyed.reads
-        assert (modules.keys() <= event.unkeyed.reads.keys()) == (item < COMPLETE_ITEMS_COUNT)
+        cluster.send(ReplicaExited(AttemptId(1, "t", item, 1), 0, 0, reads=reads[item]))
+    assert [event.unkeyed.reads for event in cluster.of(ev.ResultKept)] == reads[:17]
+    assert len(cluster.state.result_cache) == 17
+
+
+@pytest.mark.parametrize(
+    ("warning", "cache", "is_hit"),
+    [
+        ("unrecorded reads", "true", False),
+        ("unrecorded paths", "true", False),
+        ("written directory", "true", False),
+        ("unrecorded reads", "{key: [a]}", True),
+        ("other", "true", True),
+    ],
+)
+def test_an_incomplete_record_of_0_12_never_hits(warning, cache, is_hit):
+    cluster = Cluster(nodes(2), lambda attempt, rank: Behaviour())
+    spec = from_yaml(f"tasks: {{t: {{run: a, cache: {cache}}}}}")
+    cluster.send(submit(spec))
+    cluster.run(500)
+    cluster.send(ReplicaExited(AttemptId(1, "t", 0, 1), 0, 0, artifact_warnings={warning: "text"}))
+    cluster.send(submit(spec))
+    cluster.run()
+    assert (cluster.of(ev.ItemEnded)[-1].result is not None) == is_hit
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_cached"),
+    [
+        ("cache: true", True),
+        ("cache: true, volumes: [{claim: a, mount: /a}]", False),
+        ("cache: {version: v1}, volumes: [{claim: a, mount: /a}]", False),
+        ("cache: {key: [v1]}, volumes: [{claim: a, mount: /a}]", True),
+        ("cache: true, volumes: [{scratch: true, mount: /a}]", True),
+    ],
+)
+def test_a_pod_with_a_volume_is_cached_only_with_a_key(fields, is_cached):
+    spec, warnings = for_pods(from_yaml(f"tasks: {{t: {{run: a, {fields}}}}}"))
+    assert (spec.tasks[0].cache is not None) == is_cached
+    assert ["does not cache t" in warning for warning in warnings] == ([] if is_cached else [True])
 
 
 def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ from pathlib import Path
 import anyio
 import pytest
 from support.e2e.file_edits import EDITS, apply_edit
-from support.e2e.recorded_reads import changed_files, write
+from support.e2e.recorded_reads import changed_files, hits, write
 from support.e2e.staging import WAIT_S, daemon, submit, submit_directory, succeed
 from support.forked_cli import run_ffd
 from support.waiting import eventually
@@ -330,7 +330,7 @@ def test_a_missing_file_keeps_the_hit_only_if_nothing_else_has_changed(daemon):
     assert changed_files(submit(daemon, tasks).wait(WAIT_S)) == {"t": "raw, labels"}
 
 
-def test_a_recording_that_cannot_start_is_reported(daemon):
+def test_a_result_is_not_cached_if_its_recording_cannot_start(daemon):
     commands = {"set": f"PYTHONPATH=lib {PYTHON} -c 1", "isolated": f"{PYTHON} -I -c 1", "plain": f"{PYTHON} -c 1"}
     commands["shell"] = 'project=mine; was=$FFD_READS; env | grep -A20 ^FFD_READS | grep -v " " >e; . ./e\n'
     commands["shell"] += 'test "$project$FFD_READS" = "mine$was"'
@@ -343,7 +343,8 @@ def test_a_recording_that_cannot_start_is_reported(daemon):
     warned = [name for name in tasks if "did not start" in cli(daemon, "get", f"{run.handle}/{name}").stdout]
     assert warned == ["isolated"]
     write({"data": "2"})
-    assert changed_files(succeed(daemon, tasks))["reader"] == "data"
+    run = succeed(daemon, tasks)
+    assert changed_files(run)["reader"] == "data" and hits(run) & {"isolated", "plain"} == {"plain"}
 
 
 @pytest.mark.full
@@ -364,10 +365,13 @@ def pipeline(): return load.step({str(tmp_path / "data")!r})
         assert list(ffd.connect(daemon.address).run("pipeline")["load"].outputs.values()) == [value]
 
 
-def test_a_work_queue_warns_of_a_directory_that_is_too_large_to_record(daemon):
-    write(QUEUE_FILES | {"fixed": ""} | {f"weights/{number}": "" for number in range(2_001)})
-    run = succeed(daemon, {"t": QUEUE})
-    assert "could not record all of weights" in cli(daemon, "get", f"{run.handle}/t").stdout and not run.doubts
+@pytest.mark.parametrize("count", [2, 2_100])
+def test_a_work_queue_notices_an_edit_in_a_directory_of_any_size(daemon, count):
+    write(QUEUE_FILES | {f"weights/{number}": "" for number in range(count)})
+    run = submit(daemon, {"t": QUEUE}).wait(WAIT_S)
+    write({"fixed": "", f"weights/{os.listdir('weights')[-1]}": "edited"})
+    said = cli(daemon, "retry", run.handle, "--wait").stdout
+    assert "weights" in said and Path("out/done").read_text().split().count("0") == 2, said
 
 
 def test_the_name_of_the_project_hides_no_overwritten_model(daemon):

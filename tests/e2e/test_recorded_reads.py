@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from support.e2e.recorded_reads import changed_files, write
 from support.e2e.staging import daemon, submit_directory, succeed
-from support.forked_cli import run_ffd
 
 from ffd.host.read_recorder import HASHED_FILE_BYTES, READS_COUNT
 
@@ -23,7 +22,7 @@ READERS = {
     "a.txt": "open('a.txt')",
     "b.txt": "os.fork() or (open(b'b.txt'), os._exit(0)); os.wait()",
     "c.txt": "subprocess.run([sys.executable, '-c', 'open(\"c.txt\")'])",
-    "d.txt": "os.closerange(3, 99); os.chdir('shards'); os.open('../d.txt', os.O_RDWR)",
+    "d.txt": "os.closerange(3, 99); os.chdir('sha' + 'rds'); os.open('../d.txt', os.O_RDWR)",
     "é\n.txt": "threading.Thread(target=open, args=['é\\n.txt']).start()",
     "deleted": "open('deleted')",  # The hit stays, with a doubt.
     "latest": "open('latest')",
@@ -33,12 +32,12 @@ READERS = {
     "": """
 open('touched')
 open('own', 'a').close(); open('own')
-os.system('sleep 0.01; date >native'); open('native')
+os.system('sleep 0.01; date >native'); open('nat' + 'ive')
 with tempfile.TemporaryDirectory() as directory:
     os.system(f'date >{directory}/a.yaml'); os.listdir(directory); open(f'{directory}/a.yaml')
 import importlib.metadata; list(importlib.metadata.distributions())
 os.mkfifo('pipe'); os.open('pipe', os.O_NONBLOCK); os.remove('pipe')
-for wrong in ('missing', 'a\\0', 'shards'):
+for wrong in ('missing', 'a\\0', 'sha' + 'rds'):
     try: open(wrong)
     except (OSError, ValueError) as error: assert error.__traceback__.tb_next is None
 assert not [name for name in sys.modules if 'ffd_read' in name]
@@ -62,7 +61,7 @@ def edit():
 @pytest.mark.parametrize("header", [{}, {"code": "."}])
 def test_each_way_of_reading(daemon, header):
     write(dict.fromkeys((*EDITED, "deleted", "touched", "shards/1", "keyed"), "1"))
-    write({"sitecustomize.py": "import sys; sys.hooked = 'hooked.txt'"})
+    write({"sitecustomize.py": "import sys; sys.hooked = 'hooked.' + 'txt'"})  # A quoted path would count.
     os.symlink("touched", "latest")
     compileall.compile_file("model.py", quiet=1)
     fields = {"cache": {"files": ["keyed"]}, "env": {} if header else {"PYTHONPATH": "."}}
@@ -145,9 +144,6 @@ def test_large_inputs_gangs_and_edits_during_the_task(daemon):
     succeed(daemon, tasks)
     run = succeed(daemon, tasks)
     assert changed_files(run) == {"edited": "data"}
-    for task in ("many", "large"):
-        said = run_ffd("get", f"{run.handle}/{task}", env={"FFD_ADDRESS": daemon.address}, merges_stderr=True).stdout
-        assert ("too many files to record" in said) == (task == "many"), said
     Path("large").touch()
     write(dict.fromkeys(("late", "rank0", "rank1"), "2"))
     changed = changed_files(succeed(daemon, tasks))

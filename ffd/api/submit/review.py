@@ -296,7 +296,8 @@ class Review(msgspec.Struct):
     async def _note_unkeyed_files(self) -> None:
         """Find the source files that cached tasks use but that their cache keys miss, and record their versions."""
         if not self.capabilities.has_files:
-            self.warnings += unkeyed.unrecorded_warnings(self.spec)
+            self.spec, warnings = unkeyed.for_pods(self.spec)
+            self.warnings += tuple(warnings)
         tasks = unkeyed.searched_tasks(self.spec)
         versions: unkeyed.Versions = {}
         listing = [task for task in tasks if task.cache and task.cache.files]  # Any other key covers the snapshot.

@@ -15,7 +15,7 @@ from ffd.core.spec_rules.command_text import command_of
 from ffd.core.text import some
 from ffd.core.workflow.doubts import Doubts, new_doubt
 from ffd.core.workflow.inheritance import inheritance_of
-from ffd.host.variables import BASIC_VARIABLES, LISTED_VARIABLES, SESSION_VARIABLE, WITHHELD
+from ffd.host.variables import BASIC_VARIABLES, LISTED_VARIABLES, meaningful_names
 from ffd.portable.command_words import COMMENT, SHELL_SUFFIXES, Word, parse_command, without_outputs
 from ffd.portable.program_files import Read, program_files
 
@@ -23,12 +23,6 @@ NAMES_SHOWN = 12
 SCANNED_TASKS_COUNT = 200
 SCANNED_CHARS = 50_000  # of all scripts of a workflow
 _REMEDY = "pass a value with `env` or a parameter, or set `inherit_env: false` to run without it"
-# The shell, a gang or Slurm sets these, whatever the terminal has.
-_ALWAYS_SET = re.compile(
-    r"BASH.*|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|E?UID|PPID|IFS|RANDOM|SECONDS"
-    r"|MASTER_(ADDR|PORT)|NNODES|NPROC_PER_NODE|(NODE_|LOCAL_)?RANK|(LOCAL_)?WORLD_SIZE|PET_.*|PYTHONUNBUFFERED"
-)
-_NOT_FROM_TERMINAL = (_ALWAYS_SET, SESSION_VARIABLE, WITHHELD)
 _READ = re.compile(r"(?<!\\)\$\{?([A-Za-z_]\w*)")
 _ASSIGNMENT = re.compile(r"(?<![\w${-])(\w++)=(\S*)")
 _DECLARATION = re.compile(r"\b(?:for|read|local)((?: +[\w-]+)+)")
@@ -58,8 +52,7 @@ def missing_variable_doubts(spec: Spec, terminal: Mapping[str, str], read: Read,
                 break
             provided |= _assigned(script) | reported
             names = [name for name in _READ.findall(script) if name in terminal and name not in provided]
-            names = [name for name in names if not any(pattern.fullmatch(name) for pattern in _NOT_FROM_TERMINAL)]
-            if names:
+            if names := meaningful_names(names):
                 reported.update(names)
                 text = f"{path} reads {some(names, NAMES_SHOWN)}, {reason}; {_REMEDY}"
                 doubts.append(new_doubt("missing_variable", text, task.name))

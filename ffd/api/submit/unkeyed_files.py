@@ -37,20 +37,34 @@ def searched_tasks(spec: Spec) -> list[Task]:
     return list(islice((task for task in spec.tasks if task.cache and not task.cache.key), TASKS_COUNT))
 
 
-def unrecorded_warnings(spec: Spec) -> tuple[str, ...]:
-    """Warn that pods record no files, if a cached task should follow data that is outside its key."""
-    names = []
+def for_pods(spec: Spec) -> tuple[Spec, list[str]]:
+    """Turn off the cache of the tasks whose volumes could change unnoticed, because pods record no files.
+
+    Also return warnings about these tasks, and about others that should follow data outside their keys.
+    """
+    uncached = []
+    unchecked = []
     for task in spec.tasks:
         if task.cache is None or not task.cache.follows_inputs:
             continue
-        if task.volumes or task.template or (task.cache.rerun_on_change and task.cache.replaces_snapshot):
-            names.append(task.name)
-    if not names:
-        return ()
-    return (
-        f"this runtime does not record the files of {some(names)}, so the cache misses changed data outside the cache "
-        "key; run with --no-cache after such a change, or put the data's version in `env`",
-    )
+        if task.volumes and not task.cache.key:
+            uncached.append(task.name)
+        elif task.template or (task.cache.rerun_on_change and task.cache.replaces_snapshot):
+            unchecked.append(task.name)
+    warnings = []
+    if uncached:
+        warnings.append(
+            f"this runtime cannot tell whether a volume has changed, so it does not cache {some(uncached)}; to cache "
+            "such a task, list its inputs and its data's version in `cache.key`"
+        )
+        tasks = tuple(replace(task, cache=None) if task.name in uncached else task for task in spec.tasks)
+        spec = replace(spec, tasks=tasks)
+    if unchecked:
+        warnings.append(
+            f"this runtime does not record the files of {some(unchecked)}, so the cache misses changed data outside "
+            "the cache key; run with --no-cache after such a change, or put the data's version in `env`"
+        )
+    return spec, warnings
 
 
 def with_versions(spec: Spec, versions: Versions, round_: int) -> Spec:

@@ -1,7 +1,7 @@
 """Track the files that a cached task reads, so that a later change to one of them is noticed at a cache hit.
 
 A *read* is a file's name with its version. This module decides which reads are recorded (`recording_of`), and which are
-stored with the task's result (`added_reads`). They travel through these fields:
+stored with the task's result (`fits_in_cache`). They travel through these fields:
 
     Launch.recording ─► ReplicaExited.reads ─► Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
 
@@ -17,20 +17,22 @@ from ffd.core.packed_env import artifact_locations
 from ffd.core.spec import Task
 from ffd.core.spec_rules.command_text import written_paths
 from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.inheritance import refuses_withheld
 from ffd.portable.command_words import join_path, parse_command
 
 WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
 PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported
-UNCHECKED_WARNING: Final = (
-    "not cached"  # the key in `Item.warnings` of a result whose files the daemon could not examine
-)
+VARIABLE_NOTE: Final = "$//"  # likewise, the start of the note about a variable that it looked up and found unset
+UNCHECKED_WARNING: Final = "not cached"  # the key in `Item.warnings` of a result whose files could not be recorded
+# The keys of the warnings with which results were cached up to 0.12.0 although their records were incomplete.
+INCOMPLETE_WARNINGS: Final = frozenset({"unrecorded reads", "unrecorded paths", "written directory"})
+_RULES: Final = "ffd docs cache-keys#results-that-are-not-cached"
 WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
-RESULT_BYTES: Final = 96 << 10  # the most that reads may add to one cached result
-CACHE_SHARE: Final = 8  # The items of a fan-out divide 1/8 of the cache among their reads, so that their results fit.
-COMPLETE_ITEMS_COUNT: Final = 3  # The first items get a larger part, so that they record the files that all items read.
+RESULT_BYTES: Final = 256 << 10  # the most that reads may add to one cached result
+CACHE_SHARE: Final = 2  # The reads of a fan-out's items take about half of the cache at most.
 
 
-def recording_of(dag: Dag, task: Task, launch: Launch) -> Recording | None:
+def recording_of(dag: Dag, task: Task, launch: Launch, inherits_terminal: bool) -> Recording | None:
     """Return what the runtime must know to record an attempt's reads, or None if the task has no use for them."""
     cache = task.cache
     if cache is None or task.resolves_python:
@@ -42,6 +44,7 @@ def recording_of(dag: Dag, task: Task, launch: Launch) -> Recording | None:
         includes_snapshot=cache.replaces_snapshot,
         ignores_code=bool(cache.key or cache.version),
         run_outputs=tuple([path for path, name in run_outputs(dag).items() if name not in task.written_needs]),
+        refuses_withheld=refuses_withheld(task, inherits_terminal),
     )
 
 
@@ -81,26 +84,12 @@ def _output_paths(task: Task) -> list[str]:
     return sorted(written_paths(task) | {join_path(task.workdir, path) for path in paths if path})
 
 
-def reads_limit_bytes(cache_bytes: int, item: int, items_count: int) -> int:
-    """Return how much an item's reads may add to its cached result."""
-    sharing_count = min(items_count, COMPLETE_ITEMS_COUNT) if item < COMPLETE_ITEMS_COUNT else items_count
-    return min(RESULT_BYTES, cache_bytes // CACHE_SHARE // sharing_count)
+def fits_in_cache(reads: Reads, cache_bytes: int, item: int) -> bool:
+    """Return whether an item's reads may be stored. If a fan-out's do not all fit, those of its first items do."""
+    size_bytes = sum([len(name) + len(version) for name, version in reads.items()])
+    return size_bytes <= min(RESULT_BYTES, cache_bytes // CACHE_SHARE // (item + 1))
 
 
-def added_reads(known: Reads, reported: Reads, limit_bytes: int, prefers_data: bool) -> Reads:
-    """Return the `reported` reads that are new, and fit in `limit_bytes` together with the `known` ones.
-
-    With `prefers_data`, the data that was read last comes first, because that is where the items of a fan-out differ.
-    """
-    names = [name for name in reported if name not in known]
-    if prefers_data:
-        names.reverse()
-        names.sort(key=lambda name: name.endswith(".py"))
-    size_bytes = sum([len(name) + len(version) for name, version in known.items()])
-    added: Reads = {}
-    for name in names:
-        more_bytes = len(name) + len(reported[name])
-        if size_bytes + more_bytes <= limit_bytes:
-            size_bytes += more_bytes
-            added[name] = reported[name]
-    return added
+def not_cached_warning(problem: str) -> dict[str, str]:
+    """Return the warning that keeps a result with an incomplete record out of the cache."""
+    return {UNCHECKED_WARNING: f"{problem}, so this result is not cached; see `{_RULES}`"}

@@ -21,7 +21,7 @@ from ffd.core import events as ev
 from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
 from ffd.core.cache.hit_checks import hit_doubts, rerun_reason, series_of, series_rerun_reason, unkeyed_inputs
 from ffd.core.cache.misses import explain_miss, key_parts, may_record
-from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT, UNCHECKED_WARNING, added_reads, reads_limit_bytes
+from ffd.core.cache.reads import INCOMPLETE_WARNINGS, UNCHECKED_WARNING, fits_in_cache, not_cached_warning
 from ffd.core.effects import CheckArtifacts, ReadsCheck
 from ffd.core.handlers.doubts import raise_for_cached, raise_for_item
 from ffd.core.handlers.step_context import StepContext
@@ -194,6 +194,8 @@ def _why_unusable(spec: Task, result: Result, project: str, now_ms: int) -> str:
         return "keeps an artifact in another kind of storage"
     if spec.cache is not None and 0 < spec.cache.ttl_ms < now_ms - result.origin.ended_at_ms:
         return "is older than `cache.ttl`"
+    if spec.cache is not None and spec.cache.follows_inputs and INCOMPLETE_WARNINGS.intersection(result.warnings or ()):
+        return "has an incomplete record of its files"
     return ""
 
 
@@ -298,21 +300,25 @@ def _fits_locations(spec: Task, result: Result, project: str) -> bool:
     return True
 
 
-def note_reads(context: StepContext, task: LiveTask, running: Attempt, report: ReplicaExited) -> None:
-    """Keep the files that an exited replica read for `store_result`, which runs in the step of the last exit."""
-    number = report.attempt.item
+def note_reads(context: StepContext, task: LiveTask, running: Attempt, report: ReplicaExited) -> dict[str, str]:
+    """Keep the files that an exited replica read for `store_result`, which runs in the step of the last exit.
+
+    Return a warning if they do not fit in the cache.
+    """
     known = running.reads or {}
-    limit_bytes = reads_limit_bytes(context.state.limits.results_bytes, number, len(task.items))
-    added = added_reads(known, report.reads or {}, limit_bytes, prefers_data=number >= COMPLETE_ITEMS_COUNT)
+    added = {name: version for name, version in (report.reads or {}).items() if name not in known}
     # `named_reads` has the files that the command names, and the daemon's notes. Only the last exit shows what the
-    # whole gang left unchanged. The size is limited, so those that are not Python code are kept first.
-    recorded = {**known, **added}
-    named = {name: recorded.get(name, version) for name, version in (report.named_reads or {}).items()}
-    data = {name: named[name] for name in named if not name.endswith(".py")}
-    data = added_reads({}, data, limit_bytes, False)
-    context.exit_reads[report.attempt] = {**data, **added_reads(data, {**recorded, **named}, limit_bytes, False)}
+    # whole gang left unchanged.
+    reads = (report.named_reads or {}) | known | added
+    if not fits_in_cache(reads, context.state.limits.results_bytes, report.attempt.item):
+        cache = task.vertex.spec.cache
+        if cache is not None and cache.follows_inputs:
+            return not_cached_warning("the record of the task's files does not fit in the cache")
+        return {}
+    context.exit_reads[report.attempt] = reads
     if added and len(running.places) > 1:
         context.emit(ev.FilesRead(report.attempt, added))
+    return {}
 
 
 def store_result(context: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
@@ -357,7 +363,7 @@ def _is_cacheable(task: LiveTask, item: Item) -> bool:
 
     * It lacks a declared output, which another run might produce.
     * Its artifacts cannot be reused (see `is_reusable`).
-    * The daemon could not examine its files in time, so a later lookup could not tell whether they have changed.
+    * The daemon could not record its files, so a later lookup could not tell whether they have changed.
     * The task has a work queue, so the result depends on which values the item happened to take.
     * A fresh run with the same key might give another result. That is so if `cache.files` were edited, or if the
       result builds on an outdated checkpoint or on older code.

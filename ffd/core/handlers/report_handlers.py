@@ -225,7 +225,7 @@ def replica_exited(context: StepContext, report: reports.ReplicaExited) -> None:
             doubts += crash_doubts(report.uncaught, replica_spec, _may_contain_secrets(report, replica_spec))
         raise_for_item(context, live, report.attempt, doubts)
     if report.reads or report.named_reads or attempt.reads:
-        note_reads(context, task, attempt, report)
+        warnings |= note_reads(context, task, attempt, report)
 
     _replica_ended(context, report, current, cause, outputs, warnings, metric_values)
 

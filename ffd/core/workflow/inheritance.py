@@ -20,6 +20,12 @@ def inheritance_of(task: Task, inherits_terminal: bool) -> Inheritance:
     return "listed" if task.cache is not None else "all"
 
 
+def refuses_withheld(task: Task, inherits_terminal: bool) -> bool:
+    """Return whether a task fails if it looks up a variable of the terminal that its `cache` keeps from it."""
+    is_withheld = inheritance_of(task, inherits_terminal) == "listed"
+    return is_withheld and not task.image and "missing_variable" not in task.accept_doubts
+
+
 def inheriting_tasks(spec: Spec, inherits_terminal: bool) -> list[Task]:
     """Return the tasks that inherit all variables."""
     return [task for task in (*spec.tasks, *spec.finally_tasks) if inheritance_of(task, inherits_terminal) == "all"]

@@ -18,8 +18,9 @@ from msgspec.structs import astuple, replace
 
 from ffd.core.cache.hit_checks import rerun_reason, restores_outputs
 from ffd.core.cache.misses import NOTED_ITEMS_COUNT, slot_of
-from ffd.core.cache.reads import PACKAGES_NOTE, WRITES_NOTE, upstream_names
+from ffd.core.cache.reads import PACKAGES_NOTE, VARIABLE_NOTE, WRITES_NOTE, upstream_names
 from ffd.core.effects import Artifact, CheckArtifacts, Launch, ReadsCheck
+from ffd.core.model import Reads
 from ffd.core.reports import ChangedReads, DoubtFound, ReplicaExited
 from ffd.core.state.apply import State
 from ffd.core.text import some
@@ -34,7 +35,8 @@ from ffd.daemon.checks.read_checks import ReadBlob, ReadChecker
 from ffd.daemon.checks.reader import FileReader
 from ffd.daemon.checks.submitted_sources import SubmittedSources
 from ffd.daemon.checks.write_checks import WriteChecks
-from ffd.host.file_changes.versions import decode_version
+from ffd.daemon.execution.submitter_env import SubmitterEnvs
+from ffd.host.file_changes.versions import TreeVersion, decode_version
 
 Changes = dict[int, ChangedReads]  # by item
 UsedUp = dict[int, list[str]]  # by item, the outputs that their own run has used up (see `intermediate_files`)
@@ -53,7 +55,7 @@ class CachedResults:
         later_outputs: LaterOutputs,
         excused: ExcusedOutputs,
         writes: WriteChecks,
-        environment_of: Callable[[int], str],
+        variables: SubmitterEnvs,
     ) -> None:
         self._state = state
         self._reader = reader
@@ -61,7 +63,7 @@ class CachedResults:
         self._sources = sources
         self._later_outputs = later_outputs
         self._writes = writes
-        self._environment_of = environment_of
+        self._variables = variables
         self._excused = excused
 
     def forget(self, workflow: int) -> None:
@@ -119,16 +121,40 @@ class CachedResults:
         items = {item: dict(texts) for item, texts in check.items.items()}
         writes = {item: texts.pop(WRITES_NOTE) for item, texts in items.items() if WRITES_NOTE in texts}
         packages = {item: texts.pop(PACKAGES_NOTE) for item, texts in items.items() if PACKAGES_NOTE in texts}
+        of_variables = self._take_variables(live, task, items)
+        await self._remove_quoted_outputs(live, task, items)
         later_outputs = self._later_outputs.of_task(live.row.id, task)
         of_reads = await self._reads.changes(replace(check, items=items), later_outputs, self._sources.for_task(live))
         of_writes, used_up = await self._writes.changes(live, task, writes)
         by_note = {}
         for note in set(packages.values()):
-            compare = partial(changed_packages, note, self._environment_of(live.row.id))
+            compare = partial(changed_packages, note, self._variables.python_environment(live.row.id))
             changes, unread = await self._reader.read(compare, math.inf)
             by_note[note] = changes or ChangedReads(unchecked=tuple(unread))
         of_packages = {item: by_note[note] for item, note in packages.items()}
-        return _merged(of_reads, of_writes, of_packages), used_up
+        return _merged(of_reads, of_writes, of_packages, of_variables), used_up
+
+    def _take_variables(self, live: LiveWorkflow, task: str, items: dict[int, Reads]) -> Changes:
+        """Remove the notes about unset variables from `items`, and return those variables that are now withheld."""
+        withheld = self._variables.withheld_names(live.row, live.dag.tasks[task])
+        found = {}
+        for item, texts in items.items():
+            names = [name.removeprefix(VARIABLE_NOTE) for name in texts if name.startswith(VARIABLE_NOTE)]
+            items[item] = {name: text for name, text in texts.items() if not name.startswith(VARIABLE_NOTE)}
+            if changed := tuple(f"${name}" for name in names if name in withheld):
+                found[item] = ChangedReads(changed)
+        return found
+
+    async def _remove_quoted_outputs(self, live: LiveWorkflow, task: str, items: dict[int, Reads]) -> None:
+        versions = {
+            read: decode_version(*read) for read in {read for texts in items.values() for read in texts.items()}
+        }
+        quoted = {read for read, each in versions.items() if isinstance(each, TreeVersion) and each.is_quoted}
+        if names := {name for name, _ in quoted}:
+            self._writes.watch_quoted(live, names)
+            outputs = await self._writes.quoted_outputs(live, task, names)
+            for item, texts in items.items():
+                items[item] = dict(read for read in texts.items() if read[0] not in outputs or read not in quoted)
 
     async def _will_dependents_hit(
         self, live: LiveWorkflow, task: str, like: ReadsCheck, seen: set[str], find_stale: FindStale

@@ -47,7 +47,8 @@ class LaterOutputs:
         if (live := self._live.get(workflow)) is None:
             return
         for name, version in versions.items():
-            if isinstance(version, TreeVersion) and (name.startswith("/") or not live.row.code):
+            is_on_disk = name.startswith("/") or not live.row.code
+            if isinstance(version, TreeVersion) and not version.is_quoted and is_on_disk:
                 watched = self._watched.setdefault(workflow, {})
                 if len(watched) < TREES_COUNT or (task, name) in watched:
                     watched[task, name] = version

@@ -14,7 +14,7 @@ A *worker* is an item that takes values from a work queue, and it is *durable* i
 
 import math
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -31,6 +31,7 @@ from ffd.core.cache.reads import (
     WRITERS_COUNT,
     WRITES_NOTE,
     declared_outputs,
+    not_cached_warning,
     run_outputs,
     upstream_names,
 )
@@ -56,9 +57,11 @@ from ffd.daemon.checks.submitted_sources import SubmittedSources
 from ffd.daemon.checks.write_checks import WriteChecks, Written
 from ffd.daemon.checks.written_files import Note, listings_with_outputs
 from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.execution.submitter_env import SubmitterEnvs
 from ffd.errors import FfdError
 from ffd.host.file_changes.named_paths import WORDS_COUNT, Command, Found, Search
-from ffd.host.file_changes.sources import ENTRIES_COUNT, Disk, tree_root
+from ffd.host.file_changes.sources import Disk, tree_root
+from ffd.host.file_changes.unnamed_paths import record_observed, record_quoted
 from ffd.host.file_changes.versions import encode_version
 from ffd.host.read_recorder import CLOCK_TICK_NS, OPTIONAL
 from ffd.portable.checkpoint_dir import is_inside
@@ -66,9 +69,9 @@ from ffd.portable.command_words import is_source, join_path, parse_command
 from ffd.portable.logs_and_caches import is_log_or_cache
 
 TIMEOUT_S = 20.0  # for each attempt
+INPUTS_TIMEOUT_S = 600.0  # for its inputs, which may be a large data set; each file has a timeout too
 REQUEST_TIMEOUT_S = 5.0  # while a worker waits for its next value
 EXAMINED_WORKERS_COUNT = 4  # at their first values; the others name the same paths
-_ADVICE = "run with --no-cache after such an edit"
 
 
 class _Project(NamedTuple):
@@ -77,6 +80,7 @@ class _Project(NamedTuple):
     name: str
     directory: str
     code: str
+    is_keyed: bool = False  # the key covers the snapshot, so it is searched only for absolute paths
 
 
 class NamedData:
@@ -90,15 +94,15 @@ class NamedData:
         records: SubmittedFiles,
         sources: SubmittedSources,
         read_blob: ReadBlob,
-        environment_of: Callable[[int], str],
+        variables: SubmitterEnvs,
     ) -> None:
         self._later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
         self._writes = WriteChecks(state, reader, deps.local_state("written-files"))
         excused = ExcusedOutputs(state, deps.local_state("excused-outputs.json"))
         self.cached_results = CachedResults(
-            state, reader, read_blob, sources, self._later_outputs, excused, self._writes, environment_of
+            state, reader, read_blob, sources, self._later_outputs, excused, self._writes, variables
         )
-        self._environment_of = environment_of  # returns the Python environment that a run inherits
+        self._environment_of = variables.python_environment
         self._imports: dict[int, dict[AttemptId, dict[str, int]]] = {}  # by run, those of the gangs that are exiting
         self._state = state
         self._records = records
@@ -165,8 +169,10 @@ class NamedData:
             if unsearched:
                 unsearched.add(attempt)
                 continue
-            with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
-                found[attempt] = await self._search(attempt, searches)
+            with anyio.move_on_after(INPUTS_TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
+                named = await self._search(attempt, searches)
+                own_exits = [each for each in exits if each.attempt == attempt]
+                found[attempt] = named + await self._search_unnamed(own_exits, named, searches)
                 if current := self._state.current(attempt):
                     written = [name for each in found[attempt] for name in each.written]
                     await self._records.find_queue_outputs(current[0], current[1], written)
@@ -242,6 +248,36 @@ class NamedData:
         found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
         return [*(found or ()), _unread(unread)]
 
+    async def _search_unnamed(
+        self, exits: list[ReplicaExited], named: list[Found], searches: dict[_Project, Search]
+    ) -> list[Found]:
+        """Find the observed and the quoted paths of a cached attempt, given the `exits` of some of its replicas."""
+        search, commands = await self._prepare(exits[0].attempt, searches)
+        if (current := self._state.current(exits[0].attempt)) is None or current[1].row.work_queue is not None:
+            return []
+        live, _, _, running = current
+        if live.row.code and not search.is_recorded("."):
+            search = await self._open(_Project(live.row.project, "", live.row.code, is_keyed=True), searches)
+        observed = [path for each in exits for path in each.observed.paths]
+        sources = [path for each in exits for path in each.observed.sources]
+        written = [path for each in exits for path in each.writes or () if path not in observed]
+        opened = (*(running.reads or ()), *observed, *(path for each in exits for path in each.reads or ()))
+        known = written + [name for each in named for name in (*each.versions, *each.written)]
+        commands = [command._replace(opened=opened, outputs=(*command.outputs, *written)) for command in commands]
+
+        def examine() -> list[Found]:
+            texts = {path: text for command in commands for path, text in search.texts_of(command, sources).items()}
+            texts[""] = "\n".join(command.script for command in commands)
+            if len(running.places) == 1 and exits[0].observed.is_pure_python:  # The recorder saw all of its reads.
+                texts = {path: text for path, text in texts.items() if not path.endswith(".py")}
+            quoted = [record_quoted(search, command, texts, known) for command in commands]
+            return [record_observed(search, commands[0], observed), *quoted]
+
+        found, unread = await self._reader.read(examine, math.inf)
+        for each in (found or [])[1:]:
+            self._writes.watch_quoted(live, (*each.versions, *each.written))
+        return [*(found or ()), _unread(unread)]
+
     async def _prepare(self, attempt: AttemptId, searches: dict[_Project, Search]) -> tuple[Search, list[Command]]:
         """Return the search of an attempt's project, and the command of each of its roles."""
         if (current := self._state.current(attempt)) is None:
@@ -279,7 +315,7 @@ class NamedData:
     async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:
         if project not in searches and project.code:
             content = await self._read_blob(project.name, project.code)
-            searches[project] = Search(await self._reader.wait_for(partial(open_snapshot, content)))
+            searches[project] = Search(await self._reader.wait_for(partial(open_snapshot, content)), project.is_keyed)
         elif project not in searches:
             searches[project] = Search(Disk(project.directory) if project.directory else None)
         return searches[project]
@@ -292,18 +328,27 @@ class NamedData:
         warnings = dict(report.artifact_warnings)
         unread = [*(name for each in found for name in each.unread), *written.unread]
         incomplete = [*unread, *(name for each in found for name in each.incomplete), *written.incomplete]
-        if unread and _must_record_files(task):
-            warnings |= _unchecked_warning(unread)
-        elif names := list(dict.fromkeys(incomplete)):
-            risk = f"a cache hit can miss an edit there; {_ADVICE}"
-            if task.row.work_queue is not None:
-                retry = f"ffd retry {live.handle}/{report.attempt.task}"
-                risk = f"the results can mix two versions of it; after such an edit, start over with `{retry}`"
-            reason = f"unreadable, or over a limit such as {ENTRIES_COUNT:,} entries"
-            warnings["unrecorded paths"] = f"ffd could not record all of {some(names)} ({reason}), so {risk}"
+        names = some(list(dict.fromkeys(incomplete)))
         if task.row.work_queue is not None:
+            if incomplete:
+                warnings["unrecorded paths"] = (
+                    f"ffd could not record all of {names}, so the results can mix two versions of it; after such an "
+                    f"edit, start over with `ffd retry {live.handle}/{report.attempt.task}`"
+                )
             self._records.note_queue_data(live, task, versions, [name for each in found for name in each.written])
             return replace(report, artifact_warnings=warnings)
+
+        cache = task.vertex.spec.cache
+        runs_python = task.vertex.spec.function or (found and found[0].runs_python)
+        if unread and _must_record_files(task):
+            warnings |= _unchecked_warning(unread)
+        elif cache is not None and cache.follows_inputs:
+            if incomplete:
+                warnings |= not_cached_warning(f"ffd could not record all of {names}")
+            elif report.observed.is_incomplete:
+                warnings |= not_cached_warning("the task read too many files to record")
+            elif report.reads is None and report.rank == 0 and runs_python:
+                warnings |= not_cached_warning("the recording of Python's reads did not start")
 
         self._later_outputs.watch(live.row.id, report.attempt.task, versions)
         run_started_ns = live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS
@@ -311,16 +356,10 @@ class NamedData:
         older = {path for each in found for path, changed_ns in each.untouched.items() if changed_ns < run_started_ns}
         if written.note.data:
             older = set(written.left_out)
-        if names := sorted(older.difference(versions, report.reads or ())):
-            warnings["written directory"] = (
+        if left_out := sorted(older.difference(versions, report.reads or ())):
+            warnings["unclear files"] = (
                 "a directory that the command names changed while it ran, so a cache hit can miss an edit of an input "
-                f"there; declare the outputs as artifacts, or name the inputs. Not recorded: {some(names)}"
-            )
-        runs_python = task.vertex.spec.function or (found and found[0].runs_python)
-        if report.reads is None and report.rank == 0 and runs_python:
-            warnings["unrecorded reads"] = (
-                "the recording of Python's reads did not start, so a cache hit can miss an edit of a file that the "
-                f"command does not name; {_ADVICE}, or see `ffd docs cache-keys#recorded-files`"
+                f"there; declare the outputs as artifacts, or name the inputs. Not recorded: {some(left_out)}"
             )
         named_reads = {name: encode_version(version) for name, version in versions.items()}
         # A generated script counts as the task left it, and not as the submission saw it.
@@ -329,6 +368,9 @@ class NamedData:
             named_reads[path] = OPTIONAL + text.removeprefix(OPTIONAL)
         if written.note.written or written.note.data:
             named_reads[WRITES_NOTE] = written.note.encode()
+        # The reads of all replicas are stored, but only the last one's `named_reads`.
+        if observed := {name: named_reads[name] for name in report.observed.paths if name in named_reads}:
+            report = replace(report, reads=observed | (report.reads or {}))
         return replace(report, named_reads=named_reads, artifact_warnings=warnings)
 
 

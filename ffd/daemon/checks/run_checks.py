@@ -45,13 +45,7 @@ class RunChecks:
         self._aliases = CheckpointAliases(reader)
         self.records = SubmittedFiles(deps, term.state, reader, self.sources)
         self.named_data = NamedData(
-            deps,
-            term.state,
-            reader,
-            self.records,
-            self.sources,
-            term.blobs.read,
-            term.submitter_envs.python_environment,
+            deps, term.state, reader, self.records, self.sources, term.blobs.read, term.submitter_envs
         )
         self.exits = EditedFilesCheck(term.state, deps.settings.limits, term.inbox.report, reader, self)
 

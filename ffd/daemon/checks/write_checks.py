@@ -13,6 +13,7 @@ import math
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,11 +22,12 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import ChangedReads
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.daemon.checks import quoted_outputs
 from ffd.daemon.checks.intermediate_files import changes_by_task, dependents_digest
 from ffd.daemon.checks.reader import FileReader
 from ffd.daemon.checks.write_records import WriteRecords
-from ffd.daemon.checks.written_files import Note, WrittenFiles
-from ffd.host.file_changes.named_paths import TREES_COUNT, Command, Search
+from ffd.daemon.checks.written_files import DATA_COUNT, Note, WrittenFiles
+from ffd.host.file_changes.named_paths import PATHS_COUNT, TREES_COUNT, Command, Search
 from ffd.host.file_changes.sources import Disk
 from ffd.host.file_changes.stalls import visit
 from ffd.host.read_recorder import CLOCK_TICK_NS
@@ -53,6 +55,7 @@ class WriteChecks:
         self._records = WriteRecords(directory)
         self._watched: dict[int, dict[str, str]] = {}  # by run and directory, the first cached task that writes there
         self._outputs: dict[int, dict[tuple[str, str], str]] = {}  # by run, cached task and path, the version
+        self._quoted: dict[int, set[str]] = {}  # by run, the quoted paths of its cached results
 
     def concerns(self, attempt: AttemptId) -> bool:
         current = self._state.current(attempt)
@@ -61,11 +64,24 @@ class WriteChecks:
         return attempt.workflow in self._watched or _is_cached(current[1]) or self._may_change_outputs(*current[:2])
 
     def _may_change_outputs(self, live: LiveWorkflow, task: LiveTask) -> bool:
-        return bool(self._outputs.get(live.row.id)) and task.left <= LAST_ITEMS_COUNT
+        return bool(self._outputs.get(live.row.id) or self._quoted.get(live.row.id)) and task.left <= LAST_ITEMS_COUNT
 
     def forget(self, workflow: int) -> None:
         self._watched.pop(workflow, None)
         self._outputs.pop(workflow, None)
+        self._quoted.pop(workflow, None)
+
+    def watch_quoted(self, live: LiveWorkflow, names: Iterable[str]) -> None:
+        """Find out from now on which tasks of a run change these quoted paths."""
+        if live.row.id in self._state.workflows:
+            watched = self._quoted.setdefault(live.row.id, set())
+            on_disk = [name for name in names if os.path.isabs(name) or not live.row.code]
+            watched.update(on_disk[: PATHS_COUNT - len(watched)])
+
+    async def quoted_outputs(self, live: LiveWorkflow, task: str, names: set[str]) -> set[str]:
+        """Return those of a cached result's quoted paths that are outputs of its workflow."""
+        outputs, _ = await self._reader.read(partial(quoted_outputs.outputs_among, self._records, live, task, names))
+        return outputs or set()
 
     async def record(
         self, attempt: AttemptId, search: Search, commands: list[Command], logged: Mapping[str, bool]
@@ -99,7 +115,9 @@ class WriteChecks:
                         files.note_changes(directory, times, command, logged, None)
                     if cache.follows_inputs:
                         written.left_out.extend(files.note_data(written.note, directory, times, command))
-                written.incomplete.extend(name for name in writes.truncated if written.note.data.get(name))
+                is_full = sum(map(len, written.note.data.values())) >= DATA_COUNT
+                large = writes.directories if is_full else filter(written.note.data.get, writes.truncated)
+                written.incomplete.extend(name for name in large if name not in written.note.output_dirs)
             return written
 
         if self._may_change_outputs(live, task):
@@ -134,7 +152,8 @@ class WriteChecks:
         self, live: LiveWorkflow, task: LiveTask, search: Search, commands: list[Command], logged: Mapping[str, bool]
     ) -> None:
         """Record what an attempt of `task` has done to the outputs of the run's cached results."""
-        watched = self._outputs[live.row.id]
+        watched = self._outputs.get(live.row.id, {})
+        quoted = list(self._quoted.get(live.row.id, ()))
         by_writer: dict[str, dict[str, str]] = {}
         for (writer, path), version in watched.items():
             if writer in live.tasks:
@@ -142,6 +161,9 @@ class WriteChecks:
         disk = Disk(live.row.base_dir or "/")
 
         def examine() -> list[tuple[str, str]]:
+            if quoted:
+                name = task.vertex.spec.name
+                quoted_outputs.note_outputs(self._records, live, name, quoted, commands[0].started_ns, logged)
             text = "\n".join(map(search.text_of, commands))
             settled = []
             for writer, outputs in by_writer.items():

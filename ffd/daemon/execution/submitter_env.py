@@ -10,6 +10,7 @@ are *left behind*.
 
 import os
 from collections.abc import Awaitable, Callable, Container, Mapping
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -17,10 +18,10 @@ from ffd.core.commands import Accepted, Answer, AnyCommand, Done, Retry, Submit
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Doubt, Workflow
 from ffd.core.reports import WarningFound
-from ffd.core.spec import Spec
+from ffd.core.spec import Spec, Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.doubts import new_doubt
-from ffd.core.workflow.inheritance import inheriting_tasks
+from ffd.core.workflow.inheritance import inheriting_tasks, refuses_withheld
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.execution import variable_warnings
 from ffd.daemon.execution.inherited_keys import InheritedKeys
@@ -34,7 +35,7 @@ from ffd.daemon.execution.variable_sources import (
     used_names,
 )
 from ffd.errors import FfdError, Unavailable
-from ffd.host.variables import GPU_LIST
+from ffd.host.variables import GPU_LIST, meaningful_names
 from ffd.plugins.interfaces.records import Attachment, Changes
 
 Ask = Callable[[AnyCommand, Attachment | None], Awaitable[Answer]]
@@ -191,6 +192,13 @@ class SubmitterEnvs:
             except Unavailable:  # No task can start either.
                 return ""
         return (variables.get("VIRTUAL_ENV") or variables.get("CONDA_PREFIX") or "").rstrip("/")
+
+    def withheld_names(self, row: Workflow, task: Task) -> list[str]:
+        """Return the variables of a run's terminal that its cached `task` must not look up."""
+        if refuses_withheld(task, row.inherits_terminal) and self._files.has_variables_for_all_tasks(row.id):
+            with suppress(Unavailable):  # No task can start either.
+                return meaningful_names(self._files.read(row.id))
+        return []
 
     def warning_about(self, launch: Launch) -> WarningFound | None:
         """Return a warning if a task that a lasting daemon left behind inherits other values than it would have."""

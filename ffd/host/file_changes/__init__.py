@@ -7,6 +7,7 @@ from what the task got. Only a file that is too large to hash is compared by its
     sources        reads versions from the disk or a code snapshot, and compares them
     submitted      the scripts of a run, for the checks at a launch and at a retry
     named_paths    the data that a command names, for the checks at a cache hit and in a work queue
+    unnamed_paths  the data that only its code or settings name, or that has too many files for the recorder
     stalls         announces each access to the daemon's reader
 
 Three modules elsewhere also hash files. `host.read_recorder` runs in tasks without ffd, and writes the text that

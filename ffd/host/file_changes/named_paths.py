@@ -53,7 +53,7 @@ WORDS_COUNT = 1_000  # of one command or script
 COMMAND_CHARS = 100_000
 CANDIDATES_COUNT = 5_000  # of a command with all its scripts
 PATHS_COUNT = 200  # recorded for one command
-TREES_COUNT = 20  # of those paths
+TREES_COUNT = 20  # directories that are searched for outputs
 SETTINGS_COUNT = 20  # files of one command that are searched for the names of its outputs
 QUOTED_TREES_COUNT = 5  # directories in a command's scripts that are searched for its outputs
 KERNEL_PATHS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/")  # /dev/shm holds ordinary files.
@@ -139,28 +139,30 @@ def _with_option_values(words: Iterable[str]) -> Iterator[str]:
 class Search:
     """Finds the inputs and outputs of commands in a project. Without a project, only absolute paths count.
 
+    The same applies if the project `is_keyed`, but its scripts are then searched.
+
     It caches scripts and directory listings, so one search can serve many commands, but misses later changes.
     """
 
-    def __init__(self, project: Source | None) -> None:
+    def __init__(self, project: Source | None, is_keyed: bool = False) -> None:
         self._project = project
+        self._is_keyed = is_keyed
         self._prefix = os.path.join(project.root, "") if isinstance(project, Disk) else ""
         self._text = cache(self._read_text)
         self._tree = cache(Tree)
         self._tree_times = cache(Tree.change_times)
         self._tree_version = cache(Tree.version)
 
-    def record(self, command: Command) -> Found:
-        """Return the versions of the paths that a command names, and list separately those that it wrote."""
-        names = list(dict.fromkeys(self._names(command)))
+    def record(self, command: Command, observed: Sequence[str] | None = None) -> Found:
+        """Return the versions of the paths that a command names, or of `observed`. List those that it wrote apart."""
+        names = list(dict.fromkeys(self._names(command) if observed is None else observed))
         has_interpreter = any(os.path.basename(name).rstrip("0123456789.") == "python" for name in names)
         programs = [word.text for word in parse_command(command.script[:COMMAND_CHARS]) if word.role == "program"]
         found = Found({}, [], [], {}, runs_python=has_interpreter or any(name.endswith(".py") for name in programs))
-        trees_count = 0
         for name in names:
-            source = Disk("/") if os.path.isabs(name) else self._project
-            if source is None or self._is_excluded(name, command):
+            if not self.is_recorded(name) or self.is_excluded(name, command):
                 continue
+            source = self.source_of(name)
             try:
                 is_tree = "*" in name or source.is_directory(name)
                 changed_ns = source.changed_ns(tree_root(name))
@@ -168,8 +170,7 @@ class Search:
                     continue
             except OSError, ValueError:  # Most words name no file.
                 continue
-            trees_count += is_tree
-            if len(found.versions) >= PATHS_COUNT or (is_tree and trees_count > TREES_COUNT):
+            if len(found.versions) >= PATHS_COUNT:
                 found.incomplete.append(name)
                 continue
             try:
@@ -177,6 +178,36 @@ class Search:
             except OSError:
                 found.incomplete.append(name)
         return found
+
+    def add_quoted(self, found: Found, command: Command, name: str) -> None:
+        """Add a quoted file or pattern to `found`, as an optional input or as written. May raise OSError."""
+        tree = self._tree(self.source_of(name), name, replace(self._tree_rules(name, command), is_quoted=True))
+        if not tree.files:
+            return
+        if max(self._tree_times(tree).values(), default=0) >= command.started_ns:
+            found.written.append(name)
+        elif tree.is_truncated or len(found.versions) >= PATHS_COUNT:
+            found.incomplete.append(name)
+        else:
+            found.versions[name] = replace(self._tree_version(tree), is_optional=True)
+
+    def is_recorded(self, name: str) -> bool:
+        return os.path.isabs(name) or (self._project is not None and not self._is_keyed)
+
+    def source_of(self, name: str) -> Source:
+        if os.path.isabs(name):
+            return Disk("/")
+        return self._project or Snapshot((), {}.get)
+
+    def name_of(self, path: str) -> str:
+        """Return the name under which a path is recorded. It is relative if the path is in the project."""
+        return join_path(self._prefix, path).removeprefix(self._prefix)
+
+    def texts_of(self, command: Command, opened: Iterable[str] = ()) -> dict[str, str]:
+        """Return the text of a command's code and settings by path, including `opened`. The command's path is ""."""
+        used = used_files(parse_command(command.script[:COMMAND_CHARS]), self._read, command.workdir)
+        paths = (*filter(is_source, used), *opened)
+        return {"": command.script} | {path: (self._read(path) or b"").decode(errors="replace") for path in paths}
 
     def created_paths(self, command: Command, disk: Disk, name: str, recorded: TreeVersion) -> list[str]:
         """Return the paths that a command has added to the tree `name` since the version `recorded`.
@@ -203,9 +234,7 @@ class Search:
 
     def text_of(self, command: Command) -> str:
         """Return the command with its arguments, variables and scripts."""
-        used = used_files(parse_command(command.script[:COMMAND_CHARS]), self._read, command.workdir)
-        scripts = [(self._read(path) or b"").decode(errors="replace") for path in used if is_source(path)]
-        return "\n".join((command.script, *command.values, *command.env.values(), *scripts))
+        return "\n".join((*self.texts_of(command).values(), *command.values, *command.env.values()))
 
     def _settings_of(self, command: Command) -> str:
         """Return the text of the settings files that a command names or has opened."""
@@ -255,14 +284,14 @@ class Search:
         any_output = command._replace(excluded=command.declared, ignores_code=False)
         disk = Disk(self._prefix or "/")
         for name in dict.fromkeys((*targets, *named, *logged, *(path for _, path in literals[:WORDS_COUNT]))):
-            if not self.covers(name) or self._is_excluded(name, any_output):
+            if not self.covers(name) or self.is_excluded(name, any_output):
                 continue
             with suppress(OSError, ValueError):  # Most words name no file.
                 if "*" not in name and not disk.is_directory(name):
                     is_written = disk.changed_ns(name) >= command.started_ns or name in targets
                     if is_written and _may_be_result(name):
                         writes.named.append(name)
-                elif name in named and len(writes.directories) < TREES_COUNT and not self._is_excluded(name, command):
+                elif name in named and len(writes.directories) < TREES_COUNT and not self.is_excluded(name, command):
                     self._add_written_directory(writes, command, name)
 
         # Add place 3, and sort the changed files of all the directories into named and presumed.
@@ -292,16 +321,16 @@ class Search:
         stems = [word for word in dict.fromkeys(words) if "/" in word and not os.path.splitext(word)[1]]
         parents = [os.path.dirname(word) for word in stems if not _exists(join_path(disk.root, command.workdir, word))]
         for word in dict.fromkeys(filter(None, words + parents)):
-            name = join_path(self._prefix, command.workdir, word).removeprefix(self._prefix)
+            name = self.name_of(join_path(command.workdir, word))
             if len(found) >= QUOTED_TREES_COUNT or not self.covers(name):
                 continue
             with suppress(OSError, ValueError):
-                if disk.is_directory(name) and not self._is_excluded(name, command):
+                if disk.is_directory(name) and not self.is_excluded(name, command):
                     changed = {path: time for path, time in self.file_times(name).items() if time >= command.started_ns}
                     found[name] = {
                         path: time
                         for path, time in changed.items()
-                        if os.path.splitext(path)[1] in text and not self._is_excluded(path, command)
+                        if os.path.splitext(path)[1] in text and not self.is_excluded(path, command)
                         if os.path.splitext(path)[1] or not os.path.isabs(path)
                     }
         return found
@@ -309,25 +338,25 @@ class Search:
     def _add_written_directory(self, writes: Writes, command: Command, name: str) -> None:
         """Add the tree `name` to `writes.directories` if anything in it has changed since the command started."""
         rules = self._tree_rules(name, command)
-        tree = self._disk_tree(name, rules)
+        tree = self._tree(self.source_of(name), name, rules)
         if max(self._tree_times(tree).values(), default=0) >= command.started_ns:
             times = self.file_times(name, rules).items()
-            writes.directories[name] = {path: time for path, time in times if not self._is_excluded(path, command)}
-            if tree.is_truncated:
+            writes.directories[name] = {path: time for path, time in times if not self.is_excluded(path, command)}
+            if self._small_tree(name, rules).is_truncated:
                 writes.truncated.append(name)
 
     def file_times(self, name: str, rules: TreeVersion | None = None) -> dict[str, int]:
         """Return the change times of the files below a directory on disk, other than logs. May raise OSError."""
         root = tree_root(name)
-        times = self._tree_times(self._disk_tree(name, rules or TreeVersion()))
+        times = self._tree_times(self._small_tree(name, rules or TreeVersion()))
         return {
             join_path(root, path): time
             for path, time in times.items()
             if path != "." and may_be_result(join_path(os.path.basename(root), path)) and not _UNSTORABLE.search(path)
         }
 
-    def _disk_tree(self, name: str, rules: TreeVersion) -> Tree:
-        return self._tree(Disk("/") if os.path.isabs(name) else self._project, name, rules)
+    def _small_tree(self, name: str, rules: TreeVersion) -> Tree:
+        return self._tree(self.source_of(name), name, replace(rules, is_truncated=True))
 
     def _add(self, found: Found, command: Command, source: Source, name: str, changed_ns: int | None) -> None:
         """Add a path to `found` as an input or as written. `changed_ns` is its change time, or None for a tree.
@@ -343,6 +372,8 @@ class Search:
         tree = None
         if changed_ns is None:
             tree = self._tree(source, name, self._tree_rules(name, command))
+            if tree.is_truncated:
+                tree = self._small_tree(name, self._tree_rules(name, command))
             changed_ns = max(self._tree_times(tree).values(), default=0)
         is_from_this_run = 0 < command.run_started_ns <= changed_ns and not is_source(name)
         if changed_ns >= command.started_ns or (is_from_this_run and has_name(command.covered_commands, name)):
@@ -367,7 +398,7 @@ class Search:
         others = [each for each in times if not is_log_or_cache(join_path(os.path.basename(root), each))]
         for relative in sorted(others, key=times.__getitem__)[:PATHS_COUNT]:
             path = join_path(root, relative)
-            if times[relative] < command.started_ns and not self._is_excluded(path, command):
+            if times[relative] < command.started_ns and not self.is_excluded(path, command):
                 found.untouched[path] = times[relative]
 
     def _tree_rules(self, name: str, command: Command) -> TreeVersion:
@@ -388,10 +419,9 @@ class Search:
         named = [word for word in parse_command(command.script[:COMMAND_CHARS]) if word.role != "redirection"]
         used = used_files(named, self._read, command.workdir, follow, limit=PATHS_COUNT // 2)
         paths = [join_path(command.workdir, word) for word in words[:CANDIDATES_COUNT] if len(word) <= PATH_CHARS]
-        for path in (*paths, *used):
-            yield join_path(self._prefix, path).removeprefix(self._prefix)
+        yield from map(self.name_of, (*paths, *used))
 
-    def _is_excluded(self, name: str, command: Command) -> bool:
+    def is_excluded(self, name: str, command: Command) -> bool:
         """Return whether to ignore a path, such as the working directory, a system path or one in `excluded`."""
         path = join_path(self._prefix, name)
         if _UNSTORABLE.search(name) or name == "." or is_inside(join_path(self._prefix, command.workdir), path):

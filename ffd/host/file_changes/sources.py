@@ -29,7 +29,8 @@ from ffd.portable.command_words import CODE_SUFFIXES, join_path
 
 COMPARED_BYTES = 1 << 30  # No recorded checksum is of a larger file, not even in a snapshot.
 CHUNK_BYTES = 1 << 20
-ENTRIES_COUNT = 2_000  # of one tree, with its subdirectories
+ENTRIES_COUNT = 2_000_000  # of one tree, with its subdirectories
+SMALL_TREE_COUNT = 2_000  # The files of a larger tree are not hashed.
 DIGEST_CHARS = 16
 REMEMBERED_COUNT = 10_000
 # Two changes within this time can get the same timestamp. The longer time is for file systems that store whole seconds.
@@ -179,18 +180,21 @@ class Tree:
     """A bounded walk of a directory or a pattern with `*`, without hidden names. `rules` says what else to leave out.
 
     A directory with more entries than the limit allows is *truncated*. Its own change time is then part of the version,
-    which reveals any added, removed or renamed entry.
+    which reveals any added, removed or renamed entry. If `rules.is_truncated`, the limit is `SMALL_TREE_COUNT`.
     """
 
     def __init__(self, source: Source, name: str, rules: TreeVersion) -> None:
         self._source = source
         self._rules = rules
         self._root = tree_root(name)
-        self._files: list[str] = []  # relative to the root
+        self.files: list[str] = []  # relative to the root
         self._truncated: list[str] = []
         patterns = name.removeprefix(os.path.join(self._root, "")).split("/") if "*" in name else []
-        left_count = ENTRIES_COUNT
+        left_count = SMALL_TREE_COUNT if rules.is_truncated else ENTRIES_COUNT
         directories = [(".", patterns)]
+        if rules.is_quoted and not patterns:
+            self.files.append(".")
+            return
         for directory, patterns in directories:  # The list grows meanwhile.
             try:
                 names = source.names(join_path(self._root, directory), left_count + 1)
@@ -206,12 +210,14 @@ class Tree:
                 path = join_path(directory, entry)
                 if entry.startswith((".", "__pycache__")) or path in rules.ignored:
                     continue
-                if patterns and not fnmatchcase(entry, patterns[0]):
+                is_match = not patterns or fnmatchcase(entry, patterns[0])
+                is_recursive = bool(patterns) and patterns[0].startswith("**")
+                if not is_match and not is_recursive:
                     continue
                 if source.is_directory(join_path(self._root, path)):
-                    directories.append((path, [] if patterns[:1] == ["**"] else patterns[1:]))
-                elif (len(patterns) <= 1 or patterns[0] == "**") and not self._is_ignored_code(entry):
-                    self._files.append(path)
+                    directories.append((path, patterns if is_recursive else patterns[1:]))
+                elif is_match and (len(patterns) <= 1 or is_recursive) and not self._is_ignored_code(entry):
+                    self.files.append(path)
 
     @property
     def is_truncated(self) -> bool:
@@ -220,30 +226,31 @@ class Tree:
     def change_times(self) -> dict[str, int]:
         """Return when each file last changed. A truncated directory counts too, and so does an empty root."""
         times = {}
-        for path in self._files + self._truncated or ["."]:
+        for path in self.files + self._truncated or ["."]:
             with suppress(FileNotFoundError):  # a broken link
                 times[path] = self._source.changed_ns(join_path(self._root, path))
         return times
 
     def version(self) -> TreeVersion:
-        versions = {}
+        digest = sha256()
+        count = 0
+        is_hashed = not self._truncated and not self._rules.ignored
         left_bytes = recorder.HASHED_TOTAL_BYTES
-        for path in self._files:
+        for path in self.files:
             limit = recorder.HASHED_FILE_BYTES if left_bytes > 0 else recorder.SMALL_FILE_BYTES
+            if len(self.files) > SMALL_TREE_COUNT:
+                limit = 0
             with suppress(FileNotFoundError, PermissionError):
                 if version := self._source.file(join_path(self._root, path), limit):
-                    versions[path] = version
+                    separator = "\0" if count else ""
+                    digest.update(os.fsencode(f"{separator}{path}\0{encode_version(version)}"))
+                    count += 1
+                    is_hashed &= version.is_hashed
                     left_bytes -= version.size if version.is_hashed else 0
-        lines = [f"{path}\0{encode_version(version)}" for path, version in versions.items()]
-        lines += [str(self._source.changed_ns(join_path(self._root, path))) for path in self._truncated]
-        is_whole = not self._truncated and not self._rules.ignored
-        return replace(
-            self._rules,
-            count=len(versions),
-            digest=sha256(os.fsencode("\0".join(lines))).hexdigest()[:DIGEST_CHARS],
-            is_hashed=is_whole and all(version.is_hashed for version in versions.values()),
-            is_truncated=self.is_truncated,
-        )
+        for path in self._truncated:
+            digest.update(f"\0{self._source.changed_ns(join_path(self._root, path))}".encode())
+        text = digest.hexdigest()[:DIGEST_CHARS]
+        return replace(self._rules, count=count, digest=text, is_hashed=is_hashed, is_truncated=self.is_truncated)
 
     def _is_ignored_code(self, name: str) -> bool:
         return self._rules.ignores_code and name.endswith(CODE_SUFFIXES)

@@ -61,6 +61,7 @@ class TreeVersion(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, tag
     is_hashed: bool = False  # the digest covers the content of every file
     is_truncated: bool = False  # it has too many entries to examine them all
     is_optional: bool = False
+    is_quoted: bool = False  # only code or settings name it (see `unnamed_paths`), and it may be a single file
 
 
 Version = FileVersion | ListingVersion | TreeVersion

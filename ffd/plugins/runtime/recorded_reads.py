@@ -13,12 +13,14 @@ from string import Template
 
 from msgspec.structs import replace
 
+from ffd.core.cache.reads import VARIABLE_NOTE
 from ffd.core.effects import Launch
 from ffd.core.model import Reads
-from ffd.core.reports import ReplicaExited
+from ffd.core.reports import Observed, ReplicaExited
 from ffd.host import read_recorder as recorder
 from ffd.host.file_changes.versions import ListingVersion, decode_listing, encode_version
 from ffd.host.read_recorder import CLOCK_TICK_NS
+from ffd.host.variables import meaningful_names
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
 
@@ -26,8 +28,10 @@ SUFFIX = ".reads"
 PATHS_COUNT = 50  # of each setting, because every process resolves them as it starts
 PATH_CHARS = 300
 WRITES_COUNT = 200  # The last ones are reported, because a program saves its results at its end.
+PATTERNS_COUNT = 20
 OWN_NAMES_COUNT = 20  # A listed directory in which the task writes more names is one of its outputs.
 _ESCAPED = re.compile(r"(?![\w./-])[\x00-\x7f]")  # A shell can then read the output of `env` back.
+_LAST_DIRECTORY = re.compile(r"/[^/.][^/]*/\*+(?=[^/]*$)")  # of a pattern, unless it is hidden
 _TIME_NS = re.compile(r"[1-8][0-9]{18}")
 _STORABLE = re.compile("[^\0\ud800-\udfff]{1,4096}")
 
@@ -66,7 +70,10 @@ def recorder_settings(
         "source_suffix": CODE_SUFFIXES + SETTINGS_SUFFIXES,  # People edit these, whereas tasks write data.
         "shared": [os.path.dirname(prefix), launch.base_dir] if is_remote else (),  # on the daemon's file systems
     }
-    return encode_settings({name: values[:PATHS_COUNT] for name, values in settings.items()})
+    settings = {name: values[:PATHS_COUNT] for name, values in settings.items()}
+    if recording.refuses_withheld:
+        settings["withheld"] = [name for name in meaningful_names(launch.submitter_env) if name not in env]
+    return encode_settings(settings)
 
 
 def encode_settings(settings: Mapping[str, Sequence[str]]) -> str:
@@ -85,21 +92,41 @@ def _absolute(directory: str, paths: Iterable[str]) -> list[str]:
 
 
 def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
-    """Add the reads in a replica's log to its exit report, with a warning if some exceeded the recorder's limits."""
+    """Add the reads in a replica's log to its exit report. Fail a replica that looked up a withheld variable."""
     entries = recorder.parse_log(log)
-    warnings = dict(exited.artifact_warnings)
-    if dropped := [name for kind, name, _ in entries if kind == recorder.DROPPED]:
-        warnings["unrecorded reads"] = (
-            f"the task read too many files to record, so a cache hit can miss an edit of {dropped[0][:PATH_CHARS]!r} "
-            "or a later file; run with --no-cache after such an edit"
-        )
+    for kind, name, value in entries:
+        if (kind, value) == (recorder.VARIABLE, recorder.WITHHELD):
+            return replace(exited, kind="input", message=recorder.withheld_message(name[:PATH_CHARS]))
     written = [(name, value) for kind, name, value in entries if kind == recorder.WRITTEN and _STORABLE.fullmatch(name)]
     read_first = {name for kind, name, _ in entries if kind == recorder.READ}  # No read is logged after a write.
     writes = {name: value == recorder.APPENDS or name in read_first for name, value in written[-WRITES_COUNT:]}
-    databases = [name for kind, name, _ in entries if kind == recorder.CONNECTED and _STORABLE.fullmatch(name)]
+    databases = _names(entries, recorder.CONNECTED)
     writes = dict.fromkeys(databases[: recorder.DATABASES_COUNT], True) | writes
-    imports = _imports(entries) or None
-    return replace(exited, reads=_versions(entries), writes=writes or None, imports=imports, artifact_warnings=warnings)
+    variables = {VARIABLE_NOTE + name: recorder.OPTIONAL for name in _names(entries, recorder.VARIABLE)}
+    own_paths = {name for name, _ in written}
+    patterns = [name for name in _names(entries, recorder.MANY) if not _is_below_any(name, own_paths)]
+    observed = Observed(
+        paths=(*_merged(patterns), *databases, *(f"{name}-wal" for name in databases)),
+        sources=tuple(_names(entries, recorder.SOURCE)),
+        is_incomplete=len(log) >= recorder.LOG_BYTES or any(kind == recorder.DROPPED for kind, _, _ in entries),
+        is_pure_python=not databases and not _names(entries, recorder.NATIVE),
+    )
+    reads = _versions(entries) | variables
+    return replace(exited, reads=reads, writes=writes or None, imports=_imports(entries) or None, observed=observed)
+
+
+def _names(entries: list[tuple[str, str, str]], wanted_kind: str) -> list[str]:
+    return list({name: None for kind, name, _ in entries if kind == wanted_kind and _STORABLE.fullmatch(name)})
+
+
+def _merged(patterns: list[str]) -> list[str]:
+    """Replace many patterns with fewer, from the deepest: images/a/*.jpg and images/b/*.jpg give images/**.jpg."""
+    for depth in range(max((name.count("/") for name in patterns), default=0), 1, -1):
+        if len(patterns) > PATTERNS_COUNT:
+            deepest = [name for name in patterns if name.count("/") == depth and _LAST_DIRECTORY.search(name)]
+            parents = {_LAST_DIRECTORY.sub("/**", name) for name in deepest}
+            patterns = sorted(parents.union(patterns).difference(deepest))
+    return patterns
 
 
 def _imports(entries: list[tuple[str, str, str]]) -> dict[str, int]:
@@ -122,8 +149,6 @@ def _versions(entries: list[tuple[str, str, str]]) -> Reads:
 
     reads: Reads = {}
     for kind, name, version in entries:
-        if len(reads) == recorder.READS_COUNT:
-            break
         if (
             kind not in (recorder.READ, recorder.LISTED)
             or not _STORABLE.fullmatch(name)
