@@ -79,9 +79,10 @@ _IMPORT_SYSTEM = (
     "importlib.metadata",
     "importlib_metadata",
     "pkg_resources",
+    "_ffd_submitted_",  # the hook for submitted text
 )
 _NATIVE_EVENTS = ("ctypes.dlopen", "os.exec", "os.posix_spawn", "os.system", "subprocess.Popen")
-_INTERMEDIARIES = ("os.", "collections.abc.", "_collections_abc.", "posixpath.", "_ffd_submitted_")
+_INTERMEDIARIES = ("os", "collections.abc", "_collections_abc", "posixpath", "_ffd_submitted_readers")
 _SETTINGS_LIBRARIES = ("omegaconf.", "click.core", "typer.core", "decouple", "environs")  # look up what a program asks
 
 
@@ -483,7 +484,7 @@ class _Recorder:
 
 def _caller(frame: Any) -> dict[str, Any]:
     """Return the globals of the code that asked for an access, skipping `os` and the hook for submitted text."""
-    while frame.f_back and f"{frame.f_globals.get('__name__')}.".startswith(_INTERMEDIARIES):
+    while frame.f_back and frame.f_globals.get("__name__") in _INTERMEDIARIES:
         frame = frame.f_back
     names: dict[str, Any] = frame.f_globals
     return names

@@ -370,8 +370,8 @@ def test_a_work_queue_notices_an_edit_in_a_directory_of_any_size(daemon, count):
     write(QUEUE_FILES | {f"weights/{number}": "" for number in range(count)})
     run = submit(daemon, {"t": QUEUE}).wait(WAIT_S)
     write({"fixed": "", f"weights/{os.listdir('weights')[-1]}": "edited"})
-    said = cli(daemon, "retry", run.handle, "--wait").stdout
-    assert "weights" in said and Path("out/done").read_text().split().count("0") == 2, said
+    said = cli(daemon, "retry", run.handle, "--wait", "--yes").stdout
+    assert "because weights changed" in said and Path("out/done").read_text().split().count("0") == 2, said
 
 
 def test_the_name_of_the_project_hides_no_overwritten_model(daemon):

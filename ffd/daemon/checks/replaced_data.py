@@ -8,7 +8,6 @@ only changes after the end of the run count. The caller, `edited_scripts`, ignor
 import os
 import stat
 from contextlib import suppress
-from itertools import islice
 
 from ffd.core.model import Workflow
 from ffd.core.packed_env import has_inputs
@@ -19,12 +18,11 @@ from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
 from ffd.core.workflow.same_work import Inputs, params_of
 from ffd.core.workflow.work_queue.owners import done_count
 from ffd.host.file_changes.named_paths import KERNEL_PATHS, WORDS_COUNT
-from ffd.host.file_changes.sources import change_time_ns
+from ffd.host.file_changes.sources import Disk, Tree, change_time_ns
 from ffd.host.file_changes.stalls import visit
+from ffd.host.file_changes.versions import TreeVersion
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import join_path, parse_command
-
-ENTRIES_COUNT = 1_000  # of one directory
 
 
 def named_paths(live: LiveWorkflow) -> dict[str, dict[str, str]]:
@@ -63,7 +61,7 @@ def changed_since(paths: dict[str, str], since_ms: int) -> list[str]:
 
 
 def _changed_at_ns(path: str) -> int:
-    """Return when a file, a link to it, or a file directly in a directory last changed."""
+    """Return when a file, a link to it, or a file below a directory last changed."""
     status = os.stat(visit(path))
     if status.st_mode & stat.S_ISVTX or path.startswith(KERNEL_PATHS):  # Everyone writes to /tmp.
         return 0
@@ -71,8 +69,7 @@ def _changed_at_ns(path: str) -> int:
     if stat.S_ISDIR(status.st_mode):
         if status.st_ctime_ns > status.st_mtime_ns:  # The directory itself was moved here.
             times.append(status.st_ctime_ns)
-        with os.scandir(path) as entries:
-            for entry in islice(entries, ENTRIES_COUNT):
-                if not entry.name.startswith(".") and entry.is_file():
-                    times += [change_time_ns(entry.stat()), change_time_ns(entry.stat(follow_symlinks=False))]
+        tree = Tree(Disk("/"), path, TreeVersion())
+        if tree.files:
+            times += tree.change_times().values()
     return max(times)
