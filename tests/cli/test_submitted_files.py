@@ -1,14 +1,15 @@
-"""A task without `code` gets the submitted code and settings. Only a change of its data leaves a doubt."""
+"""A task without `code` gets the submitted text. A change of data that is not stored leaves a doubt."""
 
 import json
 
 import pytest
 from support.doc_pages import PageRunner
+from support.e2e.staging import python_gate
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.safety]
-WAIT = "touch started; until [ -e go ]; do sleep 0.05; done"
+WAIT = python_gate()
 DAEMON = ["daemon", "run", "--pretend", "1x1:H100"]
 
 
@@ -37,6 +38,7 @@ def test_a_queued_command_keeps_its_submitted_text_across_a_daemon_restart(user)
     work = user.home / "work"
     for name in ("config.yaml", "data.csv", "saved.yaml", "results.txt"):
         (work / name).write_text("1\n")
+    (work / ".gitignore").write_text("data.csv")
     ffd(user, "submit", "--name", "first", "--gpus", "1", "--", "sh", "-c", WAIT)
     commands = {
         "edited": ("python3", "-c", "import shutil; shutil.copy('config.yaml', 'got')"),
@@ -69,23 +71,22 @@ def test_a_queued_command_keeps_its_submitted_text_across_a_daemon_restart(user)
 
 def test_a_workflow_has_no_doubt_about_files_that_an_earlier_task_writes(user):
     work = user.home / "work"
-    for name in ("train.sh", "made.sh", "features.csv", "small.yaml", "large.yaml"):
+    for name in ("train.sh", "made.sh", "features.csv"):
         (work / name).write_text("true\n")
     (work / "prep.sh").write_text(f"echo new >> features.csv; {WAIT}")
     tasks = {
         "prep": {"run": "echo 'echo new' > made.sh; sh prep.sh"},
         "healthy": {"needs": ["prep"], "run": "sh made.sh features.csv"},
         "train": {"needs": ["prep"], "run": "sh train.sh features.csv"},
-        "sweep": {"needs": ["prep"], "foreach": ["small", "large"], "command": ["cat", "${{ item }}.yaml"]},
     }
     (work / "w.json").write_text(json.dumps({"name": "w", "tasks": tasks}))
     ffd(user, "submit", "w.json")
     eventually((work / "started").exists)
-    for name in ("train.sh", "large.yaml", "prep.sh"):
+    for name in ("train.sh", "prep.sh"):
         with (work / name).open("a") as file:
             file.write("\n")
     (work / "go").touch()
-    assert doubts(user, "w") == ["large.yaml"]
+    assert doubts(user, "w") == [] and "train.sh changed after submission" in ffd(user, "logs", "w/train")
 
 
 def test_a_restart_takes_an_edit_without_a_doubt(user):

@@ -26,7 +26,8 @@ def write(root: Path, *names: str) -> None:
 
 
 def found(directory: Path, own: str = "") -> set[str]:
-    return {os.path.relpath(path, directory) for path in Selection(str(directory), own).files}
+    selection = Selection(str(directory), own)
+    return {os.path.relpath(path, directory) for path in set(selection.files) - selection.ignored_settings}
 
 
 def git(root: Path, *words: str) -> None:

@@ -41,9 +41,12 @@ from ffd.host.submitted.texts import MARKS, fresh_status
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+    from typing import TypeVar
 
     from ffd.host.submitted.activity import Activity
     from ffd.host.submitted.texts import StoredSet
+
+    T = TypeVar("T")
 
 CHANGES = "changes"
 FOREVER_NS = 1 << 62
@@ -208,7 +211,7 @@ class TaskView:
 
     def scan(self, keys: Iterable[str], gap_since_ns: int = FOREVER_NS) -> None:
         """Decide about the new versions of the changed `keys`. A gap that ends now began at the file time given."""
-        versions = {key: version_of(key) for key in keys}
+        versions = {key: version for key in keys if (version := _unless_failing(version_of, key))}
         if not versions:
             return
         # Others record their decisions before they remove their markers, so the markers are read first.
@@ -216,7 +219,7 @@ class TaskView:
         gaps = self.activity.attempts_in_gap()
         self._load()
         new = [key for key, version in versions.items() if version not in self._decided.get(key, ())]
-        new = [key for key in new if not (self.stored.find(key) and self.stored.is_unchanged(key))]
+        new = [key for key in new if _unless_failing(self._is_changed, key)]
         if any(map(self._is_own, gaps)):
             gap_since_ns = 0
 
@@ -299,7 +302,7 @@ class TaskView:
                 self._decided.setdefault(key, {})[version] = verdict
                 entries.append(f"{verdict} {version} {key}")
         if entries:
-            _unless_full(append_entries, f"{self._directory_of(self.runs[0])}/{self.stored_at_ns}.{HOST}", entries)
+            _unless_failing(append_entries, f"{self._directory_of(self.runs[0])}/{self.stored_at_ns}.{HOST}", entries)
 
     def _load(self) -> None:
         """Read the decisions of all processes. An output wins over an edit, and only outputs outlast a submission."""
@@ -328,8 +331,8 @@ class TaskView:
         """Tell other runs that a task wrote the current version of a file."""
         mark = self._mark_of(key)
         new = f"{mark}.{HOST}.{os.getpid()}.{id(self)}"
-        _unless_full(append_entries, new, [f"{origin_ns} {version_of(key)}"])
-        _unless_full(os.replace, new, mark)
+        _unless_failing(append_entries, new, [f"{origin_ns} {version_of(key)}"])
+        _unless_failing(os.replace, new, mark)
 
     def _mark_of(self, key: str) -> str:
         from hashlib import sha256  # Most processes never get here.
@@ -337,10 +340,11 @@ class TaskView:
         return f"{self.stored.store}/{MARKS}/{sha256(os.fsencode(key)).hexdigest()[:32]}"
 
 
-def _unless_full(write: Callable[..., None], *arguments: object) -> None:
-    """Call `write`, and go on if the disk is full. This process still knows its own decisions."""
+def _unless_failing(work: Callable[..., T], *arguments: object) -> T | None:
+    """Call `work`, and return None if a file is unreadable or the disk is full, because the scan must go on."""
     try:
-        write(*arguments)
+        return work(*arguments)
     except OSError as error:
         if error.errno is None:  # It comes from a signal handler.
             raise
+        return None

@@ -14,6 +14,12 @@ from support.e2e.harness import RealDaemon
 WAIT_S = 120
 
 
+def python_gate(started: str = "started", go: str = "go") -> str:
+    """Return a command that creates one file and waits for another. An edit during a shell's loop would be an output."""
+    wait = f'next(None for _ in iter(lambda: time.sleep(0.02), 0) if os.path.exists("{go}"))'
+    return f"""python3 -c 'import os, time; open("{started}", "w"); {wait}'"""
+
+
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
     state = tmp_path_factory.mktemp("s")
