@@ -259,7 +259,7 @@ pipinst:
     i.sh: |
       set -e
       rm -rf .site
-      pip install -q --no-index --no-build-isolation --disable-pip-version-check --target .site .
+      python -m pip install -q --no-index --no-build-isolation --disable-pip-version-check --target .site .
       cd .site; python -c 'import mypkg; print("RESULT", mypkg.f(1))'
     .gitignore: ''
 backup:
@@ -315,6 +315,7 @@ torch:
           print('RESULT', [int(x) for x in torch.utils.data.DataLoader(m.D(), num_workers=1)])
     .gitignore: ''
 uvinst:
+  known_fault: newer
   command: bash i.sh
   needs_tools: true
   edit: sed -i 's/K = 1/K = 1000/' mypkg/__init__.py

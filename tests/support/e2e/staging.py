@@ -15,7 +15,7 @@ WAIT_S = 120
 
 
 def python_gate(started: str = "started", go: str = "go") -> str:
-    """Return a command that creates one file and waits for another. An edit during a shell's loop would be an output."""
+    """Return a command that creates one file and waits for another, in Python so that it leaves no gap for edits."""
     wait = f'next(None for _ in iter(lambda: time.sleep(0.02), 0) if os.path.exists("{go}"))'
     return f"""python3 -c 'import os, time; open("{started}", "w"); {wait}'"""
 
