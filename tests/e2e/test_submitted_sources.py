@@ -609,6 +609,17 @@ with concurrent.futures.ThreadPoolExecutor(8) as pool:
     assert printed(daemon, submit(daemon, {"t": {"run": "python3 t.py"}})) == ["new"] * 40
 
 
+@pytest.mark.safety
+def test_tasks_that_start_together_get_the_same_submitted_data(daemon):
+    names = [f"t{number}" for number in range(4)]
+    write({"prompt.txt": "old", **{f"{name}.py": "print(open('prom' + 'pt.txt').read())" for name in names}})
+    tasks = {name: {"run": f"python3 {name}.py", "needs": ["gate"], "resources": {"cpus": 0.1}} for name in names}
+    run = submit(daemon, {"gate": {"run": "python3 -c 1", "approve": ["user:a"]}, **tasks})
+    write({"prompt.txt": "new"})
+    ffd(daemon, "approve", f"{run.handle}/gate")
+    assert [printed(daemon, run, name) for name in names] == [["old"]] * 4
+
+
 def test_a_job_gets_the_submitted_commit(daemon):
     write({"t.py": "import os; print(os.environ['FFD_CODE_COMMIT'])"})
     git = "git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm a; git rev-parse HEAD"

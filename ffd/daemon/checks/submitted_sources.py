@@ -259,7 +259,7 @@ class SubmittedSources:
 
     # --------------------------------------------------------------------------------------------------------- queries
 
-    def for_task(self, live: LiveWorkflow, launching: AttemptId | None = None) -> TaskView | None:
+    def for_task(self, live: LiveWorkflow) -> TaskView | None:
         """Return the stored files as a run's next task would get them now, or None if the run has none."""
         run = self._runs.get(live.row.id)
         if run is None or not run.stored.packs:
@@ -267,7 +267,7 @@ class SubmittedSources:
         view = self._view(live.row, run.stored, run.entry.submissions[-1], _outputs(run, live))
         if not run.stored.has_index and (live.row.first_attempt_at_ms or live.row.after_runs):
             view.source_suffixes = RUN_SUFFIXES  # Tasks of 0.12.0 have made no scans, and may have written settings.
-        elif all(attempt == launching for attempt in self._launched.get(live.row.id, ())):
+        elif not self._launched.get(live.row.id):
             view.may_be_written = partial(_is_new, run.earlier)
         return view
 
@@ -300,8 +300,7 @@ class SubmittedSources:
         """
         attempt = launch.attempt
         live = self._state.workflows.get(attempt.workflow)
-        is_started = self._is_running(attempt)
-        view = self.for_task(live, None if is_started else attempt) if live and attempt.task in live.tasks else None
+        view = self.for_task(live) if live and attempt.task in live.tasks else None
         if live is None or view is None or (launch.staging and launch.staging.shell):  # A shell is for editing.
             return launch, []
         run = self._runs[attempt.workflow]
@@ -320,14 +319,31 @@ class SubmittedSources:
             launch = replace(launch, env={**launch.env, "FFD_CODE_COMMIT": live.row.code_commit})
         if launch.report_only:
             return launch, []
-        launched = self._launched.setdefault(attempt.workflow, {})
-        launched.setdefault(attempt, set())
+        prepared = await self._supply(run, view, launch, named, are_named_unchanged, read)
+        if attempt.workflow in self._runs:  # Only now can it write a file, which the scan of another launch must know.
+            self._launched.setdefault(attempt.workflow, {}).setdefault(attempt, set())
+        return prepared
+
+    async def _supply(
+        self,
+        run: _Run,
+        view: TaskView,
+        launch: Launch,
+        named: Sequence[SubmittedFile],
+        are_named_unchanged: bool,
+        read: SharedRead,
+    ) -> tuple[Launch, list[str]]:
+        attempt = launch.attempt
         # Skip the comparison if a recent one found no edit, and the command has neither a gap nor a shell script.
         is_recent = self._deps.clock.monotonic_ms() < run.compared_until_ms
         is_quiet = is_recent and are_named_unchanged and not run.differing
-        if is_quiet and submitted.runs_only_python and not any(map(is_shell_script, named)):
+        if is_quiet and launch.submitted and launch.submitted.runs_only_python and not any(map(is_shell_script, named)):
             return launch, []
-        lost = [] if is_recent else [each for each in launched if not self._state.is_live(each)]
+        lost = (
+            []
+            if is_recent
+            else [each for each in self._launched.get(attempt.workflow, ()) if not self._state.is_live(each)]
+        )
         ended = self._end(attempt.workflow, dict.fromkeys(lost, False))
         copies_count = len(run.entry.copies)
         try:
@@ -338,12 +354,6 @@ class SubmittedSources:
         if len(run.entry.copies) > copies_count:
             self._save(attempt.workflow, run.entry)
         return prepared or launch, unread
-
-    def _is_running(self, attempt: AttemptId) -> bool:
-        if (current := self._state.current(attempt)) is None:
-            return False
-        _, _, _, running = current
-        return bool(running.running_at_ms)
 
     def _compare(
         self, run: _Run, view: TaskView, launch: Launch, named: Sequence[SubmittedFile], ended: Mapping[str, bool]
@@ -492,7 +502,7 @@ def _started_attempts(live: LiveWorkflow) -> list[AttemptId]:
         AttemptId(live.row.id, name, index, item.number)
         for name, task in live.tasks.items()
         for index, item in enumerate(task.items)
-        if item.live is not None
+        if item.live is not None and (item.live.running_at_ms or item.live.started)
     ]
 
 
