@@ -38,7 +38,7 @@ PRECOMPILED = re.compile(
     r"|portable/progress_bars|portable/tcp|portable/work_queue"
     r"|runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
     r"|runner/artifacts/(failure_store|earlier_runs|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
-    r"|portable/(checksums|logs_and_caches|notices)"
+    r"|portable/(checksums|inotify|logs_and_caches|notices)"
     r"|runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
     r"|sdk/(call|context|errors|pinning|retry|signatures|target|task|values|task_api/(files|lines|masking|session|stop))"
     r"|sdk/(blob_store/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import os
 import signal
-import struct
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from ffd.errors import FfdError
 from ffd.portable.checkpoint_dir import is_inside
+from ffd.portable.inotify import IN_MODIFY, IN_ONESHOT, READS, Inotify
 from ffd.portable.logs_and_caches import may_be_result
 from ffd.portable.report_lines import ChangedCode, Doubt, Record
 from ffd.runner.file_trees import signature
@@ -26,9 +26,6 @@ from ffd.runner.setup import Setup, StagingError
 FILES_COUNT = 100  # Further changed files are not reported.
 POD_FILES_COUNT = 10  # A pod's outputs must fit in 4 KiB.
 POLL_S = 0.5
-# From inotify(7). With IN_ONESHOT, a file has only its first event.
-_IN_ACCESS, _IN_MODIFY, _IN_CLOSE_NOWRITE, _IN_ONESHOT = 0x1, 0x2, 0x10, 0x80000000
-_READ = _IN_ACCESS | _IN_CLOSE_NOWRITE  # A file that is mapped into memory has only the second.
 _HINT = "declare it in that task's `artifacts`, and add it to this task's `inputs`, or accept the doubt `stale_copy`"
 
 
@@ -52,15 +49,15 @@ def failing_on_stale_read(setup: Setup, doubts: list[Record]) -> Iterator[None]:
 
     On a system without inotify, add to `doubts` instead.
     """
-    paths = {
-        f"{name}, which the task {task} has changed only in its own copy of the code": path
+    descriptions = {
+        path: f"{name}, which the task {task} has changed only in its own copy of the code"
         for name, task in setup.plan["stale_files"].items()
         if (path := os.path.join(setup.directory, name)) in setup.copies and not _is_provided(setup, path)
     }
     try:
-        descriptor, watches = _watch(paths)
-    except (ImportError, AttributeError, OSError):
-        doubts += [Doubt("stale_copy", f"may have read {text}; {_HINT}") for text in list(paths)[:1]]
+        inotify = Inotify(descriptions, READS | IN_MODIFY | IN_ONESHOT)
+    except OSError:
+        doubts += [Doubt("stale_copy", f"may have read {text}; {_HINT}") for text in list(descriptions.values())[:1]]
         yield
         return
 
@@ -68,9 +65,7 @@ def failing_on_stale_read(setup: Setup, doubts: list[Record]) -> Iterator[None]:
     has_ended = threading.Event()
 
     def check() -> None:
-        with suppress(BlockingIOError):
-            events = struct.iter_unpack("iIII", os.read(descriptor, 1 << 16))
-            read.extend(watches[watch] for watch, mask, _, _ in events if mask & _READ)
+        read.extend(descriptions[inotify.paths[event.watch]] for event in inotify.events() if event.mask & READS)
 
     def stop_after_read() -> None:
         while not has_ended.wait(POLL_S):
@@ -85,22 +80,9 @@ def failing_on_stale_read(setup: Setup, doubts: list[Record]) -> Iterator[None]:
     has_ended.set()
     thread.join()
     check()
-    os.close(descriptor)
+    inotify.close()
     if read:
         raise StagingError(f"read the old version of {read[0]}; {_HINT}", cause="input")
-
-
-def _watch(paths: dict[str, str]) -> tuple[int, dict[int, str]]:
-    """Watch the values of `paths`. Return the inotify descriptor, and the key for each watch."""
-    import ctypes
-
-    libc = ctypes.CDLL(None)
-    descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-    mask = ctypes.c_uint32(_READ | _IN_MODIFY | _IN_ONESHOT)
-    watches = {libc.inotify_add_watch(descriptor, os.fsencode(path), mask): key for key, path in paths.items()}
-    if descriptor < 0 or -1 in watches:
-        raise OSError("the limit of inotify is reached")
-    return descriptor, watches
 
 
 def _is_provided(setup: Setup, path: str) -> bool:

@@ -6,17 +6,13 @@ it cannot tell the program from other processes of this machine.
 
 from __future__ import annotations
 
-import ctypes
 import os
-import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
+from contextlib import closing
 
-IN_ACCESS, IN_CLOSE_WRITE, IN_CLOSE_NOWRITE, IN_MOVED_TO, IN_Q_OVERFLOW = 0x1, 0x8, 0x10, 0x80, 0x4000
-WRITES = IN_CLOSE_WRITE | IN_MOVED_TO
-READS = IN_ACCESS | IN_CLOSE_NOWRITE  # A file that is mapped into memory causes only the second.
-EVENT = struct.Struct("iIII")  # the watch, the kind, a cookie, and the size of the name that follows
+from ffd.portable.inotify import IN_ACCESS, IN_CLOSE_WRITE, IN_MOVED_TO, IN_Q_OVERFLOW, READS, Inotify
+
 DIRECTORIES_COUNT = 1_000
-READ_BYTES = 1 << 16
 
 
 class AccessWatch:
@@ -25,29 +21,19 @@ class AccessWatch:
     def __init__(self, files: Collection[str]) -> None:
         self._files = files
         directories = {os.path.dirname(file) for file in files}
-        libc = ctypes.CDLL(None)
-        if len(directories) > DIRECTORIES_COUNT or not hasattr(libc, "inotify_init1"):
-            raise OSError("cannot watch the directories")
-        descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-        if descriptor < 0:
-            raise OSError("the user has too many inotify instances")
-        self._queue = os.fdopen(descriptor, "rb", buffering=0)
-        self._directories = {}
-        for directory in directories:
-            watch = libc.inotify_add_watch(self._queue.fileno(), os.fsencode(directory), READS | WRITES)
-            if watch < 0:
-                raise OSError(f"cannot watch {directory}")
-            self._directories[watch] = directory
+        if len(directories) > DIRECTORIES_COUNT:
+            raise OSError("too many directories to watch")
+        self._inotify = Inotify(directories, READS | IN_CLOSE_WRITE | IN_MOVED_TO)
 
     def finish(self) -> bool:
         """Return whether the old content of a file was read, or a directory was listed before a file was replaced."""
         replaced = set()
         is_listed = False
-        with self._queue:
-            for kind, directory, name in self._events():
-                path = f"{directory}/{name}"
+        with closing(self._inotify) as inotify:
+            for watch, kind, name in inotify.events():
                 if kind & IN_Q_OVERFLOW:
                     return True
+                path = f"{inotify.paths[watch]}/{name}"
                 if not name and kind & IN_ACCESS:
                     is_listed = True
                 elif path in self._files and path not in replaced:
@@ -55,12 +41,3 @@ class AccessWatch:
                         return True
                     replaced.add(path)
         return False
-
-    def _events(self) -> Iterator[tuple[int, str, str]]:
-        while data := self._queue.read(READ_BYTES):
-            end = 0
-            while end < len(data):
-                watch, kind, _, name_bytes = EVENT.unpack_from(data, end)
-                start = end + EVENT.size
-                end = start + name_bytes
-                yield kind, self._directories.get(watch, ""), os.fsdecode(data[start:end].rstrip(b"\0"))

@@ -74,7 +74,7 @@ class EarlierRuns:
         if items_count:  # The items' reads are not known, so only those that no longer run leave stale files.
             self._may_resume = items_count >= self._earlier.items_count
         elif self._lines and self._is_other_work() and len(leftovers.initial) > 1:
-            with suppress(ImportError, OSError):  # An image's Python may lack ctypes.
+            with suppress(OSError):
                 from ffd.runner.artifacts.access_watch import AccessWatch
 
                 self._watch = AccessWatch(self._results(leftovers.initial))

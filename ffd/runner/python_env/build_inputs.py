@@ -20,15 +20,14 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import struct
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from ffd.portable.inotify import IN_OPEN, IN_Q_OVERFLOW, Inotify
+
 RECORD_FILE = "ffd-build-inputs.json"  # in the environment
 RUNS_FILE = "ffd-build-runs"  # in an environment with a package that was built from a directory; see `setup`
-_IN_OPEN, _IN_Q_OVERFLOW = 0x20, 0x4000
-_EVENT = struct.Struct("iIII")  # the watch, the mask, a cookie, and the length of the name that follows
 _QUOTED_PATH = re.compile(r"""["'][./]*?/?(\.?\w[\w./-]{0,200})["']""")
 
 Record = dict[str, dict[str, str]]
@@ -41,21 +40,24 @@ class BuildInputs:
     """
 
     def __init__(self, root: str, packages: Iterable[str], known: Iterable[str] = ()) -> None:
-        self._root, self._descriptor = root, -1
+        self._root = root
         self._packages = [path for path in packages if not os.path.isabs(path) and Path(root, path).is_dir()]
         self._known = {*self._packages, *known}
         self._before: dict[str, str] = {}
         self._exists: dict[str, str] = {}
-        self._watches: dict[int, str] = {}
+        self._inotify: Inotify | None = None
 
     def __enter__(self) -> BuildInputs:
         if self._packages and "." not in self._known:
             self._exists = {path: _existence(self._root, path) for path in self._mentioned()}
-            self._watch(self._list())
+            directories = self._list()
+            with suppress(OSError):
+                self._inotify = Inotify(directories, IN_OPEN)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._close()
+        if self._inotify:
+            self._inotify.close()
 
     def record(self) -> Record:
         """Return the record of what has been read since the start. Call it only once."""
@@ -80,45 +82,22 @@ class BuildInputs:
         """Save the state of each path, and return the directories."""
         found = []
         for directory, directories, files in os.walk(self._root):
-            found.append(base := os.path.relpath(directory, self._root))
+            found.append(directory)
+            base = os.path.relpath(directory, self._root)
             paths = {name: os.path.normpath(os.path.join(base, name)) for name in (*directories, *files)}
             directories[:] = [name for name in directories if paths[name] not in self._known]
             self._before.update((path, _state(self._root, path)) for path in {*paths.values(), base} - self._known)
         return found
 
-    def _watch(self, directories: Iterable[str]) -> None:
-        import ctypes  # only builds need it
-
-        with suppress(AttributeError):  # inotify is specific to Linux
-            libc = ctypes.CDLL(None)
-            self._descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-            for directory in directories:
-                path = os.fsencode(os.path.join(self._root, directory))
-                self._watches[libc.inotify_add_watch(self._descriptor, path, _IN_OPEN)] = directory
-        if -1 in self._watches:
-            self._close()
-
     def _opened(self) -> set[str] | None:
         """Return the paths that were opened, or None if they are not known."""
-        if self._descriptor < 0:
+        if self._inotify is None:
             return None
-        opened = set()
-        with suppress(BlockingIOError):
-            while data := os.read(self._descriptor, 1 << 16):
-                end = 0
-                while end < len(data):
-                    watch, mask, _, size = _EVENT.unpack_from(data, end)
-                    end += _EVENT.size + size
-                    if mask & _IN_Q_OVERFLOW:
-                        return None
-                    name = os.fsdecode(data[end - size : end].rstrip(b"\0"))
-                    opened.add(os.path.normpath(os.path.join(self._watches[watch], name)))
-        return opened
-
-    def _close(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-        self._descriptor = -1
+        events = set(self._inotify.events())
+        if any(event.mask & IN_Q_OVERFLOW for event in events):
+            return None
+        directories = self._inotify.paths
+        return {os.path.relpath(os.path.join(directories[event.watch], event.name), self._root) for event in events}
 
 
 def current(record: Mapping[str, Mapping[str, str]], root: str) -> Record:
