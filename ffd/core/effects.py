@@ -65,7 +65,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     python: dict[str, Any] | None = None  # the Python environment
     checksums: dict[str, str] = {}  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
     editors: dict[str, str] = {}  # URI in `checksums` -> an upstream task that may have changed it on purpose
-    run_ms: int = 0  # how long an attempt with stored artifacts may run, or 0 for no limit
+    run_ms: int = 0  # with stored artifacts or `resume_after_timeout`, how long the attempt may run, or 0
     stored_on_failure: tuple[str, ...] = ()  # the names in `stored` that have `store_on_failure`
     upload_ms: int = 0  # the time for that, which a stop adds to `Launch.grace_ms`
     # The task's `metrics`: its `regex`, its `tensorboard` split at variables, and the `outputs` that take last values.

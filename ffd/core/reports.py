@@ -347,6 +347,8 @@ class StepSeen(Report, frozen=True, gc=False):
 
     * 0 (`STEP_UNKNOWN`): many programs log step 0 at every start, even when they resume.
     * -1 (`STEP_NOT_COMPARABLE`): the program does not count its steps from the beginning of the training.
+
+    The task wrapper reports -2 (`STEP_STARTED_OVER`) once a program that has ignored its checkpoint has ended.
     """
 
     attempt: AttemptId

@@ -17,6 +17,7 @@ IN_CLOSE_WRITE = 0x8
 IN_CLOSE_NOWRITE = 0x10
 IN_OPEN = 0x20
 IN_MOVED_TO = 0x80
+IN_DELETE_SELF = 0x400
 IN_Q_OVERFLOW = 0x4000  # Events were lost.
 IN_ONESHOT = 0x80000000  # The watch ends after its first event.
 READS = IN_ACCESS | IN_CLOSE_NOWRITE  # A file that is mapped into memory causes only the second.

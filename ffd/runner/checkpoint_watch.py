@@ -94,7 +94,7 @@ def reporting_checkpoints(setup: Setup) -> Iterator[Callable[[], None]]:
             setup.daemon.report_checkpoint(time.monotonic() - found_s)
 
     watch = None
-    if period_s and setup.rank == 0 and (directory := _lasting_directory(setup)):
+    if period_s and setup.rank == 0 and (directory := lasting_directory(setup)):
         watch = CheckpointWatch(directory, period_s)
         threading.Thread(target=report, args=(watch,), daemon=True).start()
     try:
@@ -103,7 +103,7 @@ def reporting_checkpoints(setup: Setup) -> Iterator[Callable[[], None]]:
         has_ended.set()
 
 
-def _lasting_directory(setup: Setup) -> str:
+def lasting_directory(setup: Setup) -> str:
     """Return the checkpoint directory, or "" if it is remote or the next attempt does not get it."""
     path, shared = setup.env.get("FFD_CHECKPOINT_DIR", ""), setup.plan["shared"]
     if not path or "://" in path or (is_pod_directory(path) and shared is not None and path not in shared):

@@ -52,7 +52,7 @@ class Plan(TypedDict, total=False):
     ranks: int  # the number of replicas that must finish before rank 0 stores the artifacts
     idle_s: float  # the task's idle timeout, or 0
     keepalive_s: float  # with a progress timeout, the time between keepalives
-    run_s: float  # the attempt's run timeout, or 0
+    run_s: float  # with stored artifacts or `checkpoint.resume_after_timeout`, the attempt's run timeout, or 0
     directory: str  # the replica's private directory, or "" if it has none
     scratch: str  # a directory for temporary files, on the same file system
     shared: list[str] | None  # the directories that all replicas share, or None for all except the private one

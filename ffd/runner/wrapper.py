@@ -172,7 +172,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     has_files = in_place is not None and in_place.has_files
     run_program = partial(_run, setup, program, command, artifacts, has_files, failure_store, redirections)
     records: list[Record] = []
-    with progress.watching(), reporting_checkpoints(setup) as report_after_stop, _checking_code(setup, records):
+    with progress.watching(), reporting_checkpoints(setup) as report_after_stop, _checking_files(setup, records):
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
     for history in histories.values():
         history.stop()
@@ -204,9 +204,16 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
 
 
 @contextmanager
-def _checking_code(setup: Setup, records: list[Record]) -> Iterator[None]:
-    """Fail if the program reads an outdated file of the snapshot. Add the files that it changes to `records`."""
+def _checking_files(setup: Setup, records: list[Record]) -> Iterator[None]:
+    """Report if the program ignores its checkpoint, and fail if it reads an outdated file of the snapshot.
+
+    Add the files of the snapshot that it changes to `records`.
+    """
     with ExitStack() as stack:
+        if "progress_s" in setup.plan and setup.plan["run_s"] and setup.env["FFD_ATTEMPT"] != "1":
+            from ffd.runner.resume_watch import reporting_start_over
+
+            stack.enter_context(reporting_start_over(setup))
         if "stale_files" in setup.plan:
             from ffd.runner.changed_code import failing_on_stale_read
 

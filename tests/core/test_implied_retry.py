@@ -10,6 +10,7 @@ from support.effort import seeds
 from ffd.core import events as ev
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointFound, StepSeen
+from ffd.core.row_parts.item_progress import STEP_STARTED_OVER
 from ffd.core.spec import Retry, Spec
 from ffd.core.workflow.run_defaults import with_defaults_of
 from ffd.daemon.backend.reused_keys import _typed_parts
@@ -166,6 +167,39 @@ def test_restarts_after_a_timeout_end_if_the_program_never_resumes(
     assert result(cluster) == expected
     if expected[0] == "failed":
         assert "three attempts began at the same step" in cluster.of(ev.WorkflowEnded)[0].cause.message
+
+
+OVER = STEP_STARTED_OVER
+
+
+@pytest.mark.parametrize(
+    ("fields", "reports", "expected"),
+    [
+        ("", [[], [OVER], [OVER], [OVER], [OVER]], ("failed", 4)),
+        ("", [[-1], [-1, OVER], [0, OVER], [-1, OVER], [OVER]], ("failed", 4)),
+        ("", [[], [OVER], [OVER], [], [OVER], [OVER]], ("succeeded", 7)),
+        ("", [[10], [20, OVER], [30, OVER], [40, OVER]], ("succeeded", 5)),
+        ("retry: {window: 6h}", [[], [OVER], [OVER], [OVER]], ("succeeded", 5)),
+    ],
+)
+def test_restarts_after_a_timeout_end_if_three_attempts_in_a_row_start_over(
+    fields: str, reports: list[list[int]], expected: tuple[str, int]
+) -> None:
+    slow = Behaviour(run_ms=DAY_MS)
+    cluster = Cluster(nodes(), lambda attempt, rank: slow if attempt.attempt <= len(reports) else Behaviour())
+    cluster.send(submit(training(f"timeout: 2h, {fields}", "{path: out, resume_after_timeout: true}")))
+    for steps in reports:
+        cluster.run(HOUR_MS)
+        attempt = cluster.of(ev.AttemptRunning)[-1].attempt
+        for step in steps:
+            cluster.send(StepSeen(attempt, step))
+        cluster.send(CheckpointFound(attempt, 0))
+        cluster.restart()
+        cluster.run(61 * MINUTE_MS)
+    cluster.run(DAY_MS)
+    assert result(cluster) == expected
+    if expected[0] == "failed":
+        assert "replaced the checkpoint without reading it" in cluster.of(ev.WorkflowEnded)[0].cause.message
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Recover a gang whose program does not import ffd, in a real daemon."""
 
 import json
+import sys
 from pathlib import Path
 
 import anyio
@@ -58,5 +59,35 @@ async def test_a_program_that_saves_only_at_its_time_limit_resumes(tmp_path: Pat
                 async for _ in client.watch("w", token="0.0"):
                     pass
             assert (await client.get("w")).state == "succeeded"
+    finally:
+        daemon.stop()
+
+
+# Each program works until its time limit in the first four attempts, and then ends.
+SAVE_STEP = 'echo $step > last.pt; [ "$step" -gt 4 ] || { sleep 600 & wait $!; }'
+FIND_STEP = {
+    "ignores": "step=1",
+    "reads": "step=$(($(cat last.pt || echo 0) + 1))",
+    "lists": 'mkdir -p done; step=$(($(ls done | wc -l) + 1)); touch "done/$step"',
+}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="uses inotify")
+async def test_a_program_without_metrics_fails_only_if_it_never_resumes(tmp_path: Path) -> None:
+    daemon = RealDaemon(tmp_path / "d")
+    await daemon.start()
+    try:
+        async with daemon.client() as client:
+            for name, find_step in FIND_STEP.items():
+                script = f'cd "$FFD_CHECKPOINT_DIR"; {find_step}; {SAVE_STEP}'
+                train = {"run": script, "timeout": "3s", "checkpoint": {"resume_after_timeout": True}}
+                await client.submit(json.dumps({"name": name, "tasks": {"t": train}}).encode())
+            with anyio.fail_after(180):
+                for name in FIND_STEP:
+                    async for _ in client.watch(name, token="0.0"):
+                        pass
+            pages = {name: await client.get(name) for name in FIND_STEP}
+            assert [page.state for page in pages.values()] == ["failed", "succeeded", "succeeded"]
+            assert "three attempts replaced the checkpoint without reading it" in str(pages["ignores"])
     finally:
         daemon.stop()

@@ -16,7 +16,7 @@ from ffd.core.handlers.checkpoints.trouble import check_matches
 from ffd.core.handlers.recovery import hold_for_restart
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import REQUEUED_CAUSES, TERMINAL, AttemptId, Cause, Item
-from ffd.core.row_parts.item_progress import Attention, FirstStep
+from ffd.core.row_parts.item_progress import STEP_STARTED_OVER, Attention, FirstStep
 from ffd.core.workflow.attention import NOTHING_SAVED, STEP_UNKNOWN, failure_warning, no_step_warning, repeat_warning
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -89,7 +89,12 @@ def step_seen(context: StepContext, report: reports.StepSeen) -> None:
     if current is None:
         return
     _, _, item, attempt = current
-    if item.state == "stopping" or not is_new_first_step(item, report.step):
+    if report.step == STEP_STARTED_OVER:
+        if item.checkpoint is not None or attempt.value_done_at_ms:  # It gets its progress from the daemon.
+            return
+    elif item.state == "stopping":
+        return
+    if not is_new_first_step(item, report.step):
         return
 
     running_for_ms = max(0, context.now_ms - (attempt.running_at_ms or context.now_ms))
@@ -124,7 +129,7 @@ def _check_repeated_steps(context: StepContext, attempt: AttemptId, item: Item, 
     resumed from that checkpoint. If it starts at another step, the warning is cleared.
     """
     previous = first.previous
-    if first.step == STEP_UNKNOWN:
+    if first.step in (STEP_UNKNOWN, STEP_STARTED_OVER):
         return
     if previous is None or previous.step != first.step:
         _clear_warning(context, attempt, item, "repeated_steps")
@@ -137,6 +142,7 @@ def is_new_first_step(item: Item, step: int) -> bool:
 
     The attempt's first report is always recorded. A later one replaces it only if it tells more, in this order:
     `STEP_UNKNOWN`, then a step number, then `STEP_NOT_COMPARABLE`. So step 100 replaces 0, but 101 never replaces 100.
+    `STEP_STARTED_OVER` replaces anything but a step number.
     """
     recorded = item.first_step
     if recorded is None or recorded.attempt != item.number:
@@ -144,6 +150,8 @@ def is_new_first_step(item: Item, step: int) -> bool:
     if recorded.step == STEP_UNKNOWN:
         return step != STEP_UNKNOWN
     has_step_number = recorded.step > 0
+    if step == STEP_STARTED_OVER:
+        return not has_step_number
     is_not_comparable = step < 0
     return has_step_number and is_not_comparable
 

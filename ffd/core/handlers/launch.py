@@ -344,7 +344,8 @@ def _with_staging(
     if request.staging is not None and task.checkpoint is not None:
         # A new checkpoint file counts as progress only if the attempt outlives it by `progress_ms`.
         request = replace(request, staging=replace(request.staging, progress_ms=context.state.policy.progress_ms))
-    if request.staging is not None and request.staging.stored:  # The wrapper will upload artifacts.
+    is_restarted_at_limit = task.checkpoint is not None and task.checkpoint.resume_after_timeout
+    if request.staging is not None and (request.staging.stored or is_restarted_at_limit):
         run_ms = run_timeout_ms(task, running)
         # The time for uploads is what remains of the whole grace period after the program's part.
         upload_ms = context.stop_grace_ms(task) - request.grace_ms

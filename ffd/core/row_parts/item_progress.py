@@ -1,6 +1,10 @@
 """The parts of an item's stored row (`model.Item`) that record how its work progresses across attempts."""
 
+from typing import Final
+
 import msgspec
+
+STEP_STARTED_OVER: Final = -2  # The attempt has replaced its checkpoint without using it (`runner.resume_watch`).
 
 
 class Saves(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -52,7 +56,7 @@ class FirstStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first training step that an attempt reported, which shows whether it resumed from a checkpoint."""
 
     attempt: int
-    step: int  # positive, or a special value from `workflow.attention`
+    step: int  # positive, `STEP_STARTED_OVER`, or a special value from `workflow.attention`
     after_ms: int  # how long the attempt had run until then
     is_saved: bool = False  # the attempt has saved a checkpoint since
     previous: FirstStep | None = None  # that of the last earlier attempt with steps
@@ -61,6 +65,8 @@ class FirstStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def repeats_saved_steps(self) -> bool:
         """Whether the attempt began at the same step as the previous one, although that had saved a checkpoint."""
         previous = self.previous
+        if previous is not None and self.step == previous.step == STEP_STARTED_OVER:
+            return previous.attempt == self.attempt - 1
         return self.step > 0 and previous is not None and previous.is_saved and previous.step == self.step
 
 

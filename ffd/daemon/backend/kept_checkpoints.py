@@ -34,7 +34,7 @@ def _reported_step(term: LoadedTerm, live: LiveWorkflow, attempt: AttemptId) -> 
     """Return the attempt's latest training step, or 0 if it has none that counts from the beginning of the training."""
     first = live.tasks[attempt.task].items[attempt.item].first_step
     step = term.ephemeral.metrics(attempt).get("step")
-    if first is None or first.step == STEP_NOT_COMPARABLE:
+    if first is None or first.step <= STEP_NOT_COMPARABLE:
         return 0
     return step if isinstance(step, int) and 0 <= step < 10**18 else 0  # A metric can have the name `step` too.
 

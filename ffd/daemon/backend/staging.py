@@ -9,6 +9,7 @@ A *phase* names what a replica is doing around its program, or what it asks for.
     "finished"    likewise                                     see below
     "saved"       records that a checkpoint was found          always
     "unsaved"     records that a restart loses progress        always
+    "unresumed"   records that the program started over        always
     "leading"     remembers the replica's `parts`              always
     "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`runner.launchers`)
     "checkpoints" records a match of `checkpoint.each`         always
@@ -46,7 +47,9 @@ from ffd.core.reports import (
     ProgramFailed,
     ProgressUnsaved,
     ReplicaSetUp,
+    StepSeen,
 )
+from ffd.core.row_parts.item_progress import STEP_STARTED_OVER
 from ffd.core.row_parts.rank_states import Rank, RankState, ReplicaDumps
 from ffd.core.spec import STORED_SCHEME, Gang
 from ffd.daemon.backend import uploads
@@ -115,6 +118,9 @@ async def report_phase(
         return StagingState(True)
     elif phase == "saved":
         await _record_checkpoint(term, attempt, parts.get("age_ms", ""))
+        return StagingState(True)
+    elif phase == "unresumed":
+        await term.inbox.report([StepSeen(attempt, STEP_STARTED_OVER)])
         return StagingState(True)
     elif phase == "unsaved":
         await term.inbox.tell(ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))

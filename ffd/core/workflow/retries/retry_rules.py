@@ -16,7 +16,8 @@ example. A *worker* is an item that takes values from a work queue.
 A task with `checkpoint` but no `retry` has an *implied retry*. It is a window of six hours, with three differences:
 
 * It does not cover a limit on the run time, unless the task has `checkpoint.resume_after_timeout`. Even then, it
-  ends once three attempts in a row have begun at the same step, because the program would never finish.
+  ends once three attempts in a row have begun at the same step, or have replaced their checkpoint without using it,
+  because the program would never finish.
 * It ends after a day in which no attempt lasted an hour. A bug that strikes after each save would otherwise loop.
 * It needs no Python. If ffd cannot watch the checkpoint directory, a program that ran for a minute gets ten retries.
   Such a task is *unwatched*.
@@ -29,7 +30,7 @@ from msgspec.structs import replace
 from ffd.core.causes.reasons import RUN_TIME_LIMITS
 from ffd.core.limits import Limits
 from ffd.core.model import INFRASTRUCTURE_CAUSES, Attempt, Cause, Item
-from ffd.core.row_parts.item_progress import Progress
+from ffd.core.row_parts.item_progress import STEP_STARTED_OVER, Progress
 from ffd.core.spec import Task
 from ffd.core.text import duration_text
 from ffd.core.workflow.work_queue.failed_values import VALUE_FAILURE_CAUSES
@@ -169,7 +170,10 @@ def with_window_note(
     if not task.retry.window_ms or cause.kind in FINAL_CAUSES or _is_final_timeout(task, cause):
         return cause
     if _never_resumes(task, item, cause):
-        note = "three attempts began at the same step; make the program load its checkpoint, or set `retry.window`"
+        evidence = "began at the same step"
+        if item.first_step is not None and item.first_step.step == STEP_STARTED_OVER:
+            evidence = "replaced the checkpoint without reading it"
+        note = f"three attempts {evidence}; make the program load its checkpoint, or set `retry.window`"
         return replace(cause, message=f"{cause.message}; {note}")
     if progress is not None and has_only_short_attempts(progress, now_ms):
         note = "no attempt has lasted an hour for a day; to keep retrying, set `retry.window`"
