@@ -14,6 +14,7 @@ from ffd.core import events as ev
 from ffd.core.causes.reasons import DISPLACEMENTS
 from ffd.core.model import Cause, Quota
 from ffd.core.resources import amount_text
+from ffd.core.row_parts.item_progress import STEP_STARTED_OVER
 from ffd.core.text import budget_text, counted, doubt_text, duration_text, some, starts_with_task
 
 
@@ -66,6 +67,12 @@ def _retry_text(e: ev.ItemBackedOff) -> str:
 def _doubt_text(event: ev.DoubtRaised | ev.DoubtExtended) -> str:
     doubt = event.doubt
     return f"the result may be wrong: {doubt_text(doubt.task, doubt.items, doubt.text)}"
+
+
+def _first_step_text(step: int) -> str:
+    if step == STEP_STARTED_OVER:
+        return "has replaced its checkpoint without reading it"
+    return f"reports steps from {step}" if step > 0 else "reports steps"
 
 
 def _attempt_label(event: Any) -> str:
@@ -224,9 +231,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"{_attempt_label(e)} {'is paused and ' if e.is_paused else ''}needs attention: {e.attention.text}"
     ),
     ev.AttentionCleared: lambda e: f"{_attempt_label(e)} no longer needs attention ({e.kind})",
-    ev.FirstStepSeen: lambda e: (
-        f"{_attempt_label(e)} reports steps" + (f" from {e.first_step.step}" if e.first_step.step > 0 else "")
-    ),
+    ev.FirstStepSeen: lambda e: f"{_attempt_label(e)} {_first_step_text(e.first_step.step)}",
     ev.RestartPrepared: lambda e: f"{_attempt_label(e)} is about to be restarted",
     ev.ProgressMade: lambda e: f"{_attempt_label(e)} had made progress, so the retry backoff starts over",
     ev.RecoveryStarted: lambda e: f"{_attempt_label(e)} keeps its nodes for the next attempt",
