@@ -47,9 +47,8 @@ class DaemonLink:
 
     def phase(self, text: str, parts: dict[str, str] | None = None) -> None:
         """Say what the wrapper is doing, for `ffd why`. This counts as activity. It is tried only once."""
-        body = {"rank": self._env.rank, "phase": text[:PHASE_CHARS], "parts": parts or {}}
         with suppress(FfdError):
-            self._retries.run_once(lambda target: self._try(target, "phase", body))
+            self.try_phase(text[:PHASE_CHARS], parts or {})
 
     def try_phase(self, phase: str, parts: dict[str, str]) -> dict[str, Any]:
         """Report a phase once, and return the daemon's answer. Raise `Unavailable` if no leader has answered."""
@@ -59,15 +58,12 @@ class DaemonLink:
     def warn_of_lost_progress(self, text: str, *, is_directory_lost: bool = False) -> None:
         """Send a warning for `ffd describe`. It is tried only once, so that it never delays the attempt's exit."""
         parts = {"warning": text, "directory": "lost"} if is_directory_lost else {"warning": text}
-        body = {"rank": self._env.rank, "phase": "unsaved", "parts": parts}
-        with suppress(FfdError):
-            self._retries.run_once(lambda target: self._try(target, "phase", body))
+        self.phase("unsaved", parts)
 
     def report_checkpoint(self, age_s: float) -> bool:
         """Try once to report a checkpoint file that was found `age_s` ago. Return whether the daemon has stored it."""
-        body = {"rank": self._env.rank, "phase": "saved", "parts": {"age_ms": str(round(age_s * 1000))}}
         try:
-            self._retries.run_once(lambda target: self._try(target, "phase", body))
+            self.try_phase("saved", {"age_ms": str(round(age_s * 1000))})
         except FfdError:
             return False
         return True
@@ -77,8 +73,7 @@ class DaemonLink:
 
         The daemon does not count this message as progress of the program.
         """
-        body = {"rank": self._env.rank, "phase": keepalive.PHASE, "parts": {}}
-        self._retries.run_once(lambda target: self._try(target, "phase", body))
+        self.try_phase(keepalive.PHASE, {})
 
     def wait_for_gang(self, phase: str, parts: dict[str, str] | None = None) -> list[dict[str, str]]:
         """Report "ready" or "finished", and wait until the replica may proceed (see `ffd.daemon.backend.staging`).

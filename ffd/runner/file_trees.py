@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterator
 
 
@@ -17,12 +16,6 @@ def signatures(root: str) -> dict[str, tuple[int, ...]]:
     if os.path.islink(root) or not os.path.isdir(root):
         return {root: signature(root)} if os.path.lexists(root) else {}
     return {path: value for name in os.listdir(root) for path, value in signatures(os.path.join(root, name)).items()}
-
-
-def stat_time(time_ns: int) -> str:
-    """Format a file's time as `stat` does in UTC, such as "2027-01-09 18:00:00.123456789 +0000"."""
-    seconds, nanoseconds = divmod(time_ns, 10**9)
-    return f"{time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime(seconds))}.{nanoseconds:09} +0000"
 
 
 def merge(source: str, target: str, move: Callable[[str, str], object] = os.rename) -> Iterator[tuple[str, str]]:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ffd.cli.source import COMMAND_SOURCE
+from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.subworkflow_files import ENDINGS
 from ffd.portable.user_files import has_content
 from ffd.protocol.shapes import RunSource
@@ -42,8 +43,6 @@ def write_workflow_files(directory: str, in_snapshot: dict[str, bytes], stored: 
         in_snapshot: The workflow file that the code snapshot has, by its path in the snapshot.
         stored: The run's stored files. They are newer than the snapshot's if a retry changed only the file.
     """
-    from ffd.sdk.snapshots.tree import is_inside
-
     if stored is None:
         paths = [write_new(directory, name, content) for name, content in in_snapshot.items()]
         return WorkflowFiles(paths[0] if paths else "")

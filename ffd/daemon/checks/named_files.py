@@ -8,7 +8,7 @@ such words from a launch.
 import glob
 import os
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -58,7 +58,7 @@ class NamedFiles:
         named = []
         for task, candidate in self.words:
             workdir = join_path(self._base_dir, str(task.workdir))
-            for word in expand_glob(candidate, workdir):
+            for word in _expand_glob(candidate, workdir):
                 if path := locate(word, self._read, workdir):
                     named.append((task, workdir, word, use_key(join_path(self._base_dir, path), word)))
         for task, workdir, word, key in named:
@@ -110,19 +110,13 @@ def value_words(values: Iterable[object]) -> list[Word]:
     return list(parse_command(shlex.join(value for value in values if isinstance(value, str))))
 
 
-def program_words(script: str, argv: Iterable[str], env: Mapping[str, str]) -> list[Word]:
-    """Return the words of a script or an argument list, and of the values of its expressions."""
-    words = list(parse_command(script) or value_words(argv))
-    if values := [value for name, value in env.items() if name.startswith(EXPRESSION_PREFIX)]:
-        words += value_words(values)
-    return words
-
-
 def launch_words(launch: Launch) -> tuple[Word, ...]:
     """Return the words of a launch's commands and of the values of their expressions."""
     words: list[Word] = []
     for program in launch.roles or (launch,):
-        words += program_words(program.script, program.argv, program.env)
+        words += parse_command(program.script) or value_words(program.argv)
+        if values := [value for name, value in program.env.items() if name.startswith(EXPRESSION_PREFIX)]:
+            words += value_words(values)
         if program.function:
             words.append(Word(program.function.partition(":")[0], "import"))
     return tuple(words)
@@ -160,7 +154,7 @@ def _candidates(task: Task, params: dict[str, Any]) -> list[Word]:
     return words
 
 
-def expand_glob(word: Word, workdir: str) -> Iterable[Word]:
+def _expand_glob(word: Word, workdir: str) -> Iterable[Word]:
     if word.role != "glob":
         return [word]
     with suppress(TimeoutError):

@@ -34,7 +34,8 @@ class UnnamedEdits:
         self._sources = sources
         self._row = row
         self._named = set(map(key_of, named))
-        self._workflow_files = workflow_file_names(specs)
+        origins = filter(None, map(source_of, specs))
+        self._workflow_files = {os.path.basename(name) for each in origins for name in (each.filename, *each.documents)}
         self._found: dict[int, list[str]] = {}  # by the time at which a set was stored
 
     def since(self, at_ms: int) -> list[str]:
@@ -47,14 +48,14 @@ class UnnamedEdits:
             found = self._found[view.stored_at_ns] = []
             root = os.path.join(os.path.realpath(visit(row.base_dir)), "")
             with suppress(OSError):
-                for key in edited_keys(view):
+                for key in _edited_keys(view):
                     is_known = key in self._named or os.path.basename(key) in self._workflow_files
                     if not is_known and len(found) < FILES_COUNT:
                         found.append(key.removeprefix(root))
         return self._found[view.stored_at_ns]
 
 
-def edited_keys(view: TaskView) -> Iterator[str]:
+def _edited_keys(view: TaskView) -> Iterator[str]:
     """Yield the stored code and settings that a person has edited. This blocks."""
     runs_dir = os.path.dirname(view.stored.store)
     differing = SourceStore(runs_dir, local_runs_dir=runs_dir).differing(view.stored)  # This reads only the packs.
@@ -62,8 +63,3 @@ def edited_keys(view: TaskView) -> Iterator[str]:
     for key in differing:
         if os.path.exists(key) and (is_source(key) or view.is_source(key)) and view.verdict(key) in EDITS:
             yield key
-
-
-def workflow_file_names(specs: Iterable[Spec]) -> set[str]:
-    sources = filter(None, map(source_of, specs))
-    return {os.path.basename(name) for files in sources for name in (files.filename, *files.documents)}

@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -23,7 +24,7 @@ from typing import TYPE_CHECKING
 from ffd.portable import checksums
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.report_lines import Record, TaskWarning
-from ffd.runner.file_trees import signatures, stat_time
+from ffd.runner.file_trees import signatures
 
 if TYPE_CHECKING:
     from ffd.runner.setup import Setup
@@ -181,7 +182,9 @@ def record_path(setup: Setup, path: str) -> str:
 
 
 def _old_version(status: os.stat_result) -> str:
-    return f"{status.st_size} {stat_time(status.st_ctime_ns)}"
+    """Format a file's size and ctime as `stat` does in UTC, such as "52 2027-01-09 18:00:00.123456789 +0000"."""
+    seconds, nanoseconds = divmod(status.st_ctime_ns, 10**9)
+    return f"{status.st_size} {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime(seconds))}.{nanoseconds:09} +0000"
 
 
 def _item_name(env: dict[str, str]) -> str:

@@ -31,6 +31,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
 from ffd.portable.project_dirs import MARKERS, home_directory, repository_of
 from ffd.sdk.snapshots.archive import DOCUMENTS, FILES_COUNT
@@ -371,11 +372,6 @@ def read_error(root: str, error: OSError) -> Refusal:
     path = os.path.relpath(error.filename, root) if error.filename else root
     hint = "make it readable, or add it to `code.exclude`"
     return Refusal(f"cannot read {path} for the code snapshot of {root}: {error.strerror}", field="code", hint=hint)
-
-
-def is_inside(path: str, directory: str) -> bool:
-    """Return whether `path` is `directory` or is below it. Both must be real, absolute paths."""
-    return os.path.commonpath((path, directory)) == directory
 
 
 def _is_empty(directory: str) -> bool:

@@ -17,12 +17,12 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.notices import notice
 from ffd.sdk.snapshots.archive import ARCHIVE_BYTES, PENDING, ArchiveTooLarge, pack
 from ffd.sdk.snapshots.tree import (
     Tree,
     home_directory,
-    is_inside,
     read_error,
     repository_of,
     size_text,
