@@ -36,7 +36,7 @@ PRECOMPILED = re.compile(
     r"errors|.*/__init__|portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
     r"|portable/address_order|portable/masker|portable/non_finite|portable/report_lines"
     r"|portable/progress_bars|portable/tcp|portable/work_queue"
-    r"|runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
+    r"|runner/((?!service_|new_data|resume_watch)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
     r"|runner/artifacts/(failure_store|earlier_runs|leftovers|missing|in_place/(registration|replica|steps|wrapper))"
     r"|portable/(checksums|inotify|logs_and_caches|notices)"
     r"|runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"

@@ -116,15 +116,8 @@ async def report_phase(
         liveness.parts.setdefault(_LEADING, {})[rank] = parts
         polls.recheck([item_key(attempt)])
         return StagingState(True)
-    elif phase == "saved":
-        await _record_checkpoint(term, attempt, parts.get("age_ms", ""))
-        return StagingState(True)
-    elif phase == "unresumed":
-        await term.inbox.report([StepSeen(attempt, STEP_STARTED_OVER)])
-        return StagingState(True)
-    elif phase == "unsaved":
-        await term.inbox.tell(ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))
-        await term.commits.wait_durable()
+    elif phase in ("saved", "unresumed", "unsaved"):
+        await _record_progress(term, attempt, phase, parts)
         return StagingState(True)
     else:
         liveness.phases[rank], liveness.active_at_ms = _with_role(term, attempt, rank, phase), now_ms
@@ -163,10 +156,15 @@ async def _await_leader(term: LoadedTerm, attempt: AttemptId, leader: str, wait_
     return StagingState(True, [leaders[rank]]) if rank in leaders else StagingState(False)
 
 
-async def _record_checkpoint(term: LoadedTerm, attempt: AttemptId, age_ms: str) -> None:
-    if not _AGE.fullmatch(age_ms):
+async def _record_progress(term: LoadedTerm, attempt: AttemptId, phase: str, parts: dict[str, str]) -> None:
+    if phase == "unresumed":
+        await term.inbox.report([StepSeen(attempt, STEP_STARTED_OVER)])
+    elif phase == "unsaved":
+        await term.inbox.tell(ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))
+    elif _AGE.fullmatch(age_ms := parts.get("age_ms", "")):
+        await term.inbox.tell(CheckpointFound(attempt, int(age_ms)))
+    else:
         raise Refusal("`age_ms` must be a whole number of milliseconds", field="parts")
-    await term.inbox.tell(CheckpointFound(attempt, int(age_ms)))
     await term.commits.wait_durable()
 
 
