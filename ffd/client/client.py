@@ -4,7 +4,6 @@ The other methods are defined in mixins in the other modules of this package.
 """
 
 import builtins
-import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Self
@@ -30,7 +29,7 @@ from ffd.core.commands import Done, Restarted, Tagged
 from ffd.core.model import AttemptId
 from ffd.core.pages import Explain, InputPage, ItemPage, RetryPage, TaskPage, WorkflowPage
 from ffd.errors import FfdError, Unavailable
-from ffd.portable.credential_files import keys_among, refuse_visible_keys
+from ffd.portable.credential_files import keys_among, refuse_visible_keys, submitter_keys
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.address import found_address, parse_address
@@ -337,7 +336,7 @@ class Client(
 
     @cached_property
     def _terminal_keys(self) -> dict[str, str]:
-        return keys_among(os.environ)
+        return submitter_keys()
 
     def _submit_request(self, submission: Submission) -> pb.SubmitRequest:
         """Build a submit request with every field set except `source`. Raise `Refusal` if it would show a key."""

@@ -86,8 +86,8 @@ def key_set_in(path: str) -> str:
     return next((name for name, value in _settings(path) if _is_key(name, value.split()[0])), "")
 
 
-def env_file_keys(directories: Iterable[str]) -> set[str]:
-    """Return the keys in the `.env*` and `*.env` files of these directories, and in the `.env` of each parent."""
+def env_file_keys(directories: Iterable[str]) -> set[tuple[str, str]]:
+    """Return the named keys in the `.env*` and `*.env` files of these directories, and in the `.env` of each parent."""
     paths: set[str] = set()
     for directory in directories:
         with suppress(OSError):
@@ -96,7 +96,14 @@ def env_file_keys(directories: Iterable[str]) -> set[str]:
         while directory != os.path.dirname(directory):  # python-dotenv searches the parents too.
             directory = os.path.dirname(directory)
             paths.add(os.path.join(directory, ".env"))
-    return {value for path in paths for name, value in _settings(path) if _is_key(name, value)}
+    return {(name, value) for path in paths for name, value in _settings(path) if _is_key(name, value)}
+
+
+def submitter_keys() -> dict[str, str]:
+    """Return the keys of this process's variables, and those in the `.env` files of its directory."""
+    with suppress(FileNotFoundError):  # The directory has been deleted.
+        return keys_among({**dict(env_file_keys([os.getcwd()])), **os.environ})
+    return keys_among(os.environ)
 
 
 def keys_among(variables: Mapping[str, str]) -> dict[str, str]:
@@ -116,7 +123,7 @@ def refuse_visible_keys(texts: Iterable[bytes], keys: Mapping[str, str]) -> None
             raise Refusal(
                 f"the command, workflow file or parameters contain the value of {name}, which every reader would see",
                 hint=f"pass it with --env {name}, and let the task read it, as in `sh -c 'train \"${name}\"'`; "
-                f"if it is no key, unset {name}",
+                f"if it is no key, unset {name}, also in .env",
             )
 
 

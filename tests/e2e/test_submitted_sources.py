@@ -45,6 +45,7 @@ PROJECT = {
     "jobs/path.sh": "export PYTHONPATH=pkg\npython3 train.py",
     "jobs/outer.sh": 'sh "$(dirname "$0")/run.sh"',
     "sources.sh": ". ./env.sh\necho $VERSION; sh jobs/outer.sh",
+    "reads.sh": 'python3 -c 1\necho "$(cat prompt.txt)"',
     "env.sh": "VERSION=@",
     "shows.sh": "cat env.sh | cut -d= -f2",
     "prompt.txt": "@",
@@ -165,6 +166,8 @@ def test_each_of_ten_queued_jobs_runs_its_own_version(daemon):
 @pytest.mark.safety
 def test_a_task_fails_if_the_text_cannot_be_supplied_and_a_retry_takes_the_edit(daemon):
     commands = {"sh shows.sh": "env.sh", "cat conf/a.yaml": "a.yaml", "python3 -I ./tool": "tool"}
+    commands["sh reads.sh"] = "prompt.txt"
+    commands["python3 -c 'import sys; print(sys.stdin.read())' < prompt.txt"] = "prompt.txt"
     commands["python3 driver.py"] = "run.sh"
     commands["python3 bare.py"] = "train.py"
     commands["for seed in 1; do python3 -E train.py; done"] = "train.py"
@@ -618,6 +621,23 @@ def test_tasks_that_start_together_get_the_same_submitted_data(daemon):
     write({"prompt.txt": "new"})
     ffd(daemon, "approve", f"{run.handle}/gate")
     assert [printed(daemon, run, name) for name in names] == [["old"]] * 4
+
+
+@pytest.mark.safety
+def test_an_edit_during_a_long_command_is_taken_with_a_doubt(daemon):
+    write(PROJECT, "old")
+    first = {"run": f"sleep 1.1; {WAIT}; sleep 1.1"}
+    run = submit(daemon, {"first": first, "t": {"needs": ["first"], "run": "python3 train.py"}})
+    pause_and_edit({"model.py": "W = 'new'"})
+    assert doubts_of(daemon, run) == ["edited_file"]
+
+
+@pytest.mark.safety
+def test_code_that_protoc_generates_inside_python_is_an_output(daemon):
+    protoc = f"{sys.executable} -m grpc_tools.protoc -I. --python_out=. m.proto"
+    write({"m.proto": 'syntax = "proto3"; message M { string field = 1; }', "m_pb2.py": "M = 'stale'"})
+    show = f"{sys.executable} -c 'import m_pb2; print(*m_pb2.M.DESCRIPTOR.fields_by_name)'"
+    assert printed(daemon, submit(daemon, {"t": {"run": f"{protoc}; {show}"}})) == ["field"]
 
 
 def test_a_job_gets_the_submitted_commit(daemon):

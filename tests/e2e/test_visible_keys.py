@@ -43,10 +43,13 @@ class TestWithDaemon:
     def test_a_submission_with_a_key_of_the_terminal_is_refused(self, users: dict[str, User], tmp_path: Path) -> None:
         ana = users["ana"].at(tmp_path, HF_TOKEN=KEY)
         ana.write({"w.yaml": "{params: {token: ''}, tasks: {t: {run: 'true'}}}"})
+        (tmp_path / "with-file").mkdir()
+        (tmp_path / "with-file/.env").write_text(f"HF_TOKEN={KEY}")
         before = ana("ls", "-o", "json").stdout.count('"handle"')
         for user, *words in (
             (ana, "submit", "--env", "HF_TOKEN", "--", "echo", f"--token={KEY}"),
             (ana, "submit", "--env", f"LOGIN={KEY}", "--", "true"),
+            (users["ana"].at(tmp_path / "with-file"), "submit", "--", "echo", KEY),
             (ana, "submit", "w.yaml", "-p", f"token={KEY}"),
             (ana, "schedule", "set", "nightly", "w.yaml", "--cron", "@daily", "-p", f"token={KEY}"),
             (users["ana"].at(tmp_path), "submit", "--env", f"HF_TOKEN={KEY}", "--", "echo", KEY),
@@ -87,4 +90,7 @@ def test_env_files_give_whole_values_and_no_placeholders(tmp_path: Path) -> None
     (tmp_path / "prod.env").write_text(text)
     (tmp_path / ".envs").mkdir()
     os.mkfifo(tmp_path / ".env")
-    assert env_file_keys([str(tmp_path), str(tmp_path / "missing")]) == {"pässword one", "made-up"}
+    assert env_file_keys([str(tmp_path), str(tmp_path / "missing")]) == {
+        ("A_SECRET", "pässword one"),
+        ("E_SECRET", "made-up"),
+    }

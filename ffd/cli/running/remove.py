@@ -111,7 +111,11 @@ def _confirm_and_remove_earlier(session: Session, yes: bool) -> int:
     usage = session.read(lambda client: client.disk_usage())
     directories = [each for each in usage.directories if each.path.endswith(f"/{EARLIER_DIR}")]
     if not directories:
-        raise Refusal(f"`ffd storage` lists no {EARLIER_DIR} for you", code="not_found", hint="use rm -r on any other")
+        raise Refusal(
+            f"`ffd storage` lists no {EARLIER_DIR} for you",
+            code="not_found",
+            hint="to delete one that it does not list, use rm -r",
+        )
     for each in directories:
         terminal.say(terminal.cell(f"deletes {each.path} ({size_text(each)}), whose files may be the only copies"))
     if not (yes or _confirm(session, "these files")):

@@ -29,7 +29,7 @@ from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.changes import OLDER, SAME, UNSETTLED, TaskView
 from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.host.submitted.languages import is_foreign_code, is_python
-from ffd.portable.command_words import COMMENT, MAKEFILES, SHELL_SUFFIXES, join_path
+from ffd.portable.command_words import COMMENT, MAKEFILES, SHELL_SUFFIXES, WRITTEN, join_path, parse_command
 from ffd.portable.program_files import has_name
 from ffd.portable.shell_commands import is_script_option, is_shell
 
@@ -39,6 +39,7 @@ LISTED_COUNT = 20  # other edits
 # Slurm reports the path from which a script was submitted. A script that looks it up must not be submitted as a copy.
 OWN_PATH_LOOKUP = b"Command="
 
+_NOT_READ = (*WRITTEN, "name", "import", "module")  # roles of words
 _BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
 # What precedes a script's base name where it is run, as in `. ./env.sh` or `bash "$(dirname "$0")/a.sh"`
 _DIRECTORY = r"(?:\$\([^)\n]{0,200}\)|[^\s;&|]){0,200}?"
@@ -80,11 +81,14 @@ class EditedLaunch:
         if hooked:
             self._rewrite(_with_hook)
         direct = {join_path(launch.base_dir, launch.workdir, word.path) for word in launch_words(launch)}
-        named_hooked = [key for key in hooked if key in self._named]
-        imported = [key for key in named_hooked if key.endswith(".py") and self._named[key].path not in direct]
+        arguments = self._arguments_in_scripts() if hooked else set()
+        named_hooked = [key for key in hooked if key in self._named or key in arguments]
+        modules = [key for key in named_hooked if key.endswith(".py") and key in self._named]
+        imported = [key for key in modules if self._named[key].path not in direct]
         runs_python = any(is_python(key, self._texts[key]) for key in self._named)
         scripts = {os.path.basename(key): os.fsdecode(self._texts[key]) for key in self._scripts}
         shell_code = (launch.script, *launch.argv, *scripts.values())
+        has_parts = bool(launch.roles) or not scripts.keys().isdisjoint(MAKEFILES)  # It may run only some of them.
         are_known = len(scripts) == len(self._scripts) and all(
             self._verdicts[key] in (SAME, OLDER) for key in self._scripts
         )
@@ -92,13 +96,19 @@ class EditedLaunch:
             needs_hook=bool(hooked),
             runs_only_python=are_known and runs_only_python(launch, scripts),
             drops_hook=bool(named_hooked) and drops_hook(launch, scripts),
-            has_branches=bool(launch.roles) or any(_BRANCH.search(COMMENT.sub("", text)) for text in shell_code),
+            has_branches=has_parts or any(_BRANCH.search(COMMENT.sub("", text)) for text in shell_code),
             named=tuple([key for key in named_hooked if key not in imported]),
             imported=tuple(imported),
-            others=tuple([key for key in hooked if key not in self._named and runs_python][:LISTED_COUNT]),
+            others=tuple([key for key in hooked if key not in named_hooked and runs_python][:LISTED_COUNT]),
             deleted=tuple([key for key in hooked if not os.path.lexists(key)][:DELETED_COUNT]),
             checked=tuple([file.path for key, file in self._named.items() if self._verdicts[key] != UNSETTLED]),
         )
+
+    def _arguments_in_scripts(self) -> set[str]:
+        """Return the stored files that the task's scripts pass to any program, as in `cat prompt.txt`."""
+        workdir = join_path(self.launch.base_dir, self.launch.workdir)
+        words = [word for key in self._scripts for word in parse_command(os.fsdecode(self._texts[key]))]
+        return {self._stored.find(join_path(workdir, word.path)) for word in words if word.role not in _NOT_READ}
 
     def _describe(self, **fields: Any) -> None:
         assert self.launch.submitted is not None

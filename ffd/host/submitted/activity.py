@@ -85,6 +85,21 @@ class Activity:
             balances[attempt] = balances.get(attempt, 0) + (kind == GAP) - (kind == STEP)
         return [attempt for attempt, balance in balances.items() if balance > 0]
 
+    def gap_starts_ns(self) -> list[int]:
+        """Return when each gap began or was resumed, by the file system's clock."""
+        times = []
+        for attempt, kind, process in self.markers():
+            try:
+                times += [lstat(self.path_of(attempt, kind, process)).st_mtime_ns] if kind == GAP else []
+            except FileNotFoundError:
+                continue
+        return times
+
+    def resume_gaps(self, attempt: str) -> None:
+        for owner, kind, process in self.markers():
+            if (owner, kind) == (attempt, GAP):
+                os.utime(self.path_of(owner, kind, process))
+
     def note_write(self, attempt: str, key: str, origin_ns: int) -> None:
         """Note that an attempt writes a file until it ends. `changes.TaskView.origin_ns` explains the time."""
         self.add(attempt, WRITES, HOST, [f"{origin_ns} {key}"])

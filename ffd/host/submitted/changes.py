@@ -10,6 +10,7 @@ which another program runs (see `activity`). A scan decides about each *version*
 | While only Python ran   | An edit          | An edit, if code or settings changed too  | An output                |
 | While the run waited    | An edit          | An edit                                   | An edit                  |
 
+In the first row, code that changed deep inside a long gap is `UNSETTLED`.
 In the third row, native code or a server may have written the data. Scans compare versions and not clocks, because the
 clock of a file server can be wrong by more than a gap.
 
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 CHANGES = "changes"
 FOREVER_NS = 1 << 62
 NEAR_NS = 120 * 10**9  # A person saves the files of one change within this time.
+GAP_END_NS = 10**9  # A change so near an end of a gap is a program's, beyond doubt.
 SKEW_NS = 60 * 10**9  # A file system's clock is assumed to be wrong by less than this.
 DELETED = "deleted"  # the version of a missing file
 
@@ -58,7 +60,7 @@ DELETED = "deleted"  # the version of a missing file
 SAME = "same"  # The disk has the submitted text.
 OLDER = "older"  # It gets the submitted text in place of an edit. An added module is left out of listings.
 OUTPUT = "output"  # It gets what a task wrote there.
-UNSETTLED = "unsettled"  # It gets the disk's data, which either a person or native code has changed.
+UNSETTLED = "unsettled"  # It gets the disk's file, which either a person or an unobserved program has changed.
 UNSTORED = "unstored"  # The file was edited, and its text is not stored.
 MIXED = "mixed"  # A program has changed edited code or settings, so neither version is what was submitted.
 REPLACED = "replaced"  # This is no verdict, but the note that Python has replaced an edit.
@@ -227,11 +229,11 @@ class TaskView:
         in_gap = {key for key in new if key not in written and _changed_ns(key) >= gap_since_ns}
         if others := {os.path.realpath(key): key for key in new if key not in written | in_gap}:
             written |= {others[path] for path in held_open(set(others))}
-        verdicts = dict.fromkeys(written, OUTPUT)
         sources = set(filter(self.is_source, new))
-        for key in in_gap:
-            was_edited = key in sources and not set(EDITS).isdisjoint(self._decided.get(key, {}).values())
-            verdicts[key] = MIXED if was_edited else OUTPUT
+        verdicts = dict.fromkeys(written | in_gap, OUTPUT)
+        if in_gap & sources:
+            ends_ns = [gap_since_ns, self._clock().st_mtime_ns, *self.activity.gap_starts_ns()]
+            verdicts |= {key: self._verdict_in_gap(key, ends_ns) for key in in_gap & sources}
         verdicts |= {key: self._verdict_of_edit(key) for key in sources - verdicts.keys()}
         self.record({key: (versions[key], verdict) for key, verdict in verdicts.items()})
 
@@ -249,8 +251,7 @@ class TaskView:
 
         Return the start by the clock of the project's `directory`. If that clock is unknown, err on the early side.
         """
-        self.activity.add(attempt, CLOCK, HOST, [""])
-        probe = fresh_status(self.activity.path_of(attempt, CLOCK, HOST))
+        probe = self._clock()
         started_ns += probe.st_mtime_ns - time_ns() if probe.st_dev == stat(directory).st_dev else -SKEW_NS
         if (attempt, QUEUED, COMMAND) in self.activity.markers():
             may_be_written = self.may_be_written
@@ -261,6 +262,12 @@ class TaskView:
             self.activity.remove(attempt, QUEUED, COMMAND)
         return started_ns
 
+    def _clock(self) -> os.stat_result:
+        """Return a status whose time is the present by the clock of the store's file system."""
+        name = f"{self.runs[0]}.all"
+        _unless_failing(self.activity.add, name, CLOCK, HOST, [""])
+        return _unless_failing(fresh_status, self.activity.path_of(name, CLOCK, HOST)) or stat(self.stored.store)
+
     def _is_output(self, key: str, writes: dict[str, dict[str, int]]) -> bool:
         """Return whether a task is known to write a file. Data that the run has written once remains its output."""
         if self._is_declared(key) or self._is_written_by_run(key, writes):
@@ -270,6 +277,13 @@ class TaskView:
         status = self.stored.status(key) if self.stored.find(key) else None
         origins = [self.origin_ns(path, writes) for path in {key, os.path.realpath(key)}]
         return any(each is not None and each <= (status[1] if status else self.stored_at_ns) for each in origins)
+
+    def _verdict_in_gap(self, key: str, ends_ns: list[int]) -> str:
+        """Return the verdict of code or settings that changed in a gap. Deep inside a long one, a person may have."""
+        if not set(EDITS).isdisjoint(self._decided.get(key, {}).values()):
+            return MIXED
+        changed_ns = _changed_ns(key)
+        return OUTPUT if any(abs(changed_ns - at_ns) < GAP_END_NS for at_ns in ends_ns) else UNSETTLED
 
     def _verdict_of_edit(self, key: str) -> str:
         """Return the verdict of an edit. A person who deletes data or a directory of outputs wants them gone."""

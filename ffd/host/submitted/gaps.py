@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 PARENT_VARIABLE = "FFD_SUBMITTED_PID"  # the nearest Python process with the hook among a process's ancestors
 # A process that starts many programs stops scanning between them after this time, plus this share of its run time.
 SCANS_S, SCANS_SHARE = 0.2, 0.02
+NATIVE = "native"  # stands among the children for a library that writes code
 STAT_BYTES = 1024
 SQUEUE_S = 30
 
@@ -80,6 +81,7 @@ class Gaps:
             self.scan(self._view.changed_keys())
             self._view.activity.remove(self._attempt, STEP, _process_name())
             self.is_step = False
+            self._view.activity.resume_gaps(self._attempt)
 
     def scan(self, keys: list[str]) -> None:
         """Scan in the middle of this process. Its time was a gap if other programs ran beside it, as with `make -j`."""
@@ -119,6 +121,11 @@ class Gaps:
         if not self._has_gap:
             self._has_gap = True
             self._view.activity.add(self._attempt, GAP, _process_name())
+
+    def native_writer_loaded(self) -> None:
+        """Make the rest of this process a gap."""
+        self.child_started()
+        self._children[NATIVE] = self._children.pop(None)
 
     def child_ended(self, pid: int | None) -> None:
         """End the gap if no child without the hook is left. `pid` has just been waited for."""

@@ -58,6 +58,8 @@ EDITED_SUFFIX = ".edited"
 NEW_FILES_COUNT = 1_000  # Of further files that a process writes, only stored ones and modules are noted.
 
 _INTERPRETERS = ("sh", "bash", "dash", "zsh", "Rscript", "julia", "node", "perl", "lua")
+# These extension modules are protoc and git inside a Python process. Like those programs, they write code unobserved.
+_NATIVE_WRITERS = ("grpc_tools._protoc_compiler", "pygit2._pygit2")
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _HARMLESS = (OSError, ValueError, TypeError, AttributeError, NameError, ImportError, RecursionError, MemoryError)
 
@@ -214,7 +216,7 @@ class Hook:
             "os.remove": self._removed,
             "shutil.rmtree": self._directory_replaced,
             "ctypes.dlopen": lambda name: self._older_text(name, is_read=True),
-            "import": lambda name, library, *_: library and self._older_text(library, is_read=True),
+            "import": self._imported,
             "os.system": self._shell_started,
             "os.exec": self._program_replaced,
             "os.posix_spawn": self._program_spawned,
@@ -278,6 +280,12 @@ class Hook:
         return submitted_ns if origin_ns is None else min(origin_ns, submitted_ns)
 
     # -------------------------------------------------------------------------------------------------- other programs
+
+    def _imported(self, name: str, library: str | None, *_: Any) -> None:
+        if library:
+            self._older_text(library, is_read=True)
+            if name in _NATIVE_WRITERS:
+                self._locked(self.gaps.native_writer_loaded)
 
     def _shell_started(self, command: Any) -> None:
         if not self._has_hook("sh", ["sh", "-c", command], None, None):

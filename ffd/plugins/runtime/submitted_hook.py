@@ -9,8 +9,9 @@ and the hook append (kind, path) entries to the replica's *journal*, which `with
 | An edited file that the hook cannot supply (`REFUSED`)            | Fails with the cause `input`                  |
 | An edited file that is certainly used, and no Python had the hook | Fails with the cause `input`                  |
 | An edited file of the command, and a Python that lacked the hook  | Fails with the cause `input`                  |
+| An edited file that is certainly used, and that Python never read | Fails with the cause `input`                  |
 | An edited file that may have been read without the hook           | Gets a doubt                                  |
-| Data that changed while Python ran, or an edit without its text   | Gets a doubt                                  |
+| A change by an unknown writer, or an edit without its text        | Gets a doubt                                  |
 | The task got the submitted text of an edited file                 | Is not cached: the edited file was recorded   |
 """
 
@@ -153,6 +154,8 @@ def with_journal(exited: ReplicaExited, journal: bytes) -> ReplicaExited:
         unsupplied = unsupplied + used
     elif has_succeeded and hook.BYPASSED in paths:
         unsupplied = unsupplied + [path for path in used if path not in opened]
+    elif has_succeeded and BRANCHES not in paths:
+        unsupplied = unsupplied + [path for path in paths.get(NAMED, ()) if path not in opened]
     if unsupplied and not exited.kind:
         return replace(exited, kind="input", message=unsupplied_text(unsupplied), lost_input="")
 

@@ -38,7 +38,7 @@ def file_keys(launch: Launch) -> list[str]:
     directories = {launch.staging.submit_dir} if launch.staging else set()  # A sweep copies these files to its trials.
     if launch.base_dir:
         directories |= {launch.base_dir, os.path.normpath(os.path.join(launch.base_dir, launch.workdir))}
-    keys = sorted((key for key in env_file_keys(directories - {""}) if "\0" not in key), key=len)
+    keys = sorted({key for _, key in env_file_keys(directories - {""}) if "\0" not in key}, key=len)
     return [key for key, total in zip(keys, accumulate(map(len, keys)), strict=True) if total <= FILE_KEYS_CHARS]
 
 
