@@ -197,7 +197,7 @@ class Search:
     def source_of(self, name: str) -> Source:
         if os.path.isabs(name):
             return Disk("/")
-        return self._project or Snapshot((), {}.get)
+        return self._project or Snapshot((), lambda name: None)
 
     def name_of(self, path: str) -> str:
         """Return the name under which a path is recorded. It is relative if the path is in the project."""

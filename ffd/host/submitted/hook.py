@@ -206,7 +206,7 @@ class Hook:
 
     # --------------------------------------------------------------------------------------------------------- writing
 
-    def handlers(self) -> dict[str, Callable[..., None]]:
+    def handlers(self) -> dict[str, Callable[..., object]]:
         return {
             "open": self._opened,
             "os.rename": self._renamed,

@@ -35,7 +35,8 @@ class _Replacement:
     def __init__(self, module: str, original: Any, call: Callable[..., Any]) -> None:
         self._call = call
         self.__wrapped__ = original
-        self.__name__ = self.__qualname__ = original.__name__
+        self.__name__: str = original.__name__
+        self.__qualname__ = self.__name__
         self.__module__ = module
         self.__doc__ = original.__doc__
 

@@ -326,7 +326,7 @@ def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) ->
     Return the paths at which a replica's file differs from that of a lower rank. Raise
     `StagingError` if a replica could not upload its copy, after merging the others.
     """
-    dropped = []
+    dropped: list[str] = []
     copies = [(each.get(artifact.name), each.get(artifact.name + _CHANGES)) for each in parts]
     failures = {rank: text for rank, (text, _) in enumerate(copies, 1) if text and text.startswith(_FAILED)}
     for rank, (digest, changes_digest) in enumerate(copies, 1):
