@@ -35,7 +35,7 @@ from ffd.client.channel import (
 )
 from ffd.client.proxy_errors import NotRouted, proxy_error
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
-from ffd.portable import address_order, tcp
+from ffd.portable import tcp
 from ffd.portable.addresses import canonical_address
 from ffd.portable.credentials import TokenSource
 from ffd.protocol import heartbeats, notes
@@ -336,7 +336,7 @@ class Connection:
 
     def _prefer_other_address(self) -> None:
         """Send the next call to another address of the daemon's DNS name, if it has one. The leader may be there."""
-        if address_order.demote(self._address.host, self._address.port) and self._channel is not None:
+        if tcp.demote(self._address.host, self._address.port) and self._channel is not None:
             self._channel.drain()
 
     def _follow_redirect(self, hint: str, *, is_long: bool = False) -> bool:

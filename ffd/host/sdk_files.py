@@ -34,7 +34,7 @@ UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without
 # The files that a task's processes commonly import as they start. The bytecode of all files would fill a ConfigMap.
 PRECOMPILED = re.compile(
     r"errors|.*/__init__|portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
-    r"|portable/address_order|portable/masker|portable/non_finite|portable/report_lines"
+    r"|portable/masker|portable/non_finite|portable/report_lines"
     r"|portable/progress_bars|portable/tcp|portable/work_queue"
     r"|runner/((?!service_|new_data|resume_watch)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
     r"|runner/artifacts/(failure_store|earlier_runs|leftovers|missing|in_place/(registration|replica|steps|wrapper))"

@@ -15,7 +15,7 @@ import ssl
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from ffd.portable import address_order, tcp
+from ffd.portable import tcp
 
 HANDSHAKE_S = 30.0  # longer than `CONNECT_S`, because thousands of clients queue for a new leader
 CANCEL_S = 1.0  # for cancelled attempts to close their sockets
@@ -39,10 +39,10 @@ async def connect(
         addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    ordered = address_order.by_preference(addresses)
+    ordered = tcp.by_preference(addresses)
     address, connection = await first_to_accept(ordered, connect_to, lambda unused: unused[0].abort(), ssl.SSLError)
     if len(ordered) > 1:
-        address_order.record_choice(host, port, address)
+        tcp.record_choice(host, port, address)
     return connection
 
 

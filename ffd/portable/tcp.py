@@ -5,6 +5,14 @@ nothing arrives, and closes it if the peer's kernel does not answer. A quiet or 
 
 There are no probes while sent data awaits its acknowledgement, so each request also needs a timeout. TCP_USER_TIMEOUT
 is no substitute, because it also closes the connection to a live peer that has paused reading.
+
+The addresses of a DNS name have an order, so that a server that accepts connections but cannot serve hides no other:
+
+    DNS returns a1, a2      the client connects to a1, whose daemon has lost its database
+    `demote`                new connections try a2, and then a1
+    `demote` again          they try a1, and then a2
+
+All clients of a process share the order. It is only a preference, so a race between threads costs at most a retry.
 """
 
 from __future__ import annotations
@@ -14,11 +22,10 @@ import selectors
 import socket
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ffd.portable import address_order
 from ffd.portable.addresses import Endpoint
 
 CONNECT_S = 10.0  # for an address to accept a connection
@@ -26,7 +33,10 @@ NEXT_ADDRESS_S = 0.25  # after this long without an answer, the next address is 
 TIMED_OUT = "the connection timed out"
 _MACOS_TCP_KEEPIDLE = 0x10  # its TCP_KEEPALIVE, which Python 3.9 does not define
 
-AddressInfo = address_order.AddressInfo
+AddressInfo = tuple[Any, ...]  # one result of `getaddrinfo`
+
+_last_used: dict[tuple[str, int], AddressInfo] = {}  # by host and port, for the names that have several addresses
+_demoted_at_s: dict[AddressInfo, float] = {}
 
 
 class Keepalive(NamedTuple):
@@ -86,12 +96,12 @@ def connect(
 
     `silence_s` limits each read and write. `start_tls` wraps a socket, and closes it if the handshake fails.
     """
-    addresses = address_order.by_preference(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    addresses = by_preference(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
     has_choice = len(addresses) > 1
     while True:
         address, link = _take_first_to_accept(addresses)
         if has_choice:
-            address_order.record_choice(host, port, address)
+            record_choice(host, port, address)
         try:
             link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if start_tls:
@@ -168,3 +178,22 @@ def _take_first_to_accept(addresses: list[AddressInfo]) -> tuple[AddressInfo, so
         selector.close()
         for link in links:
             link.close()
+
+
+def by_preference(addresses: Iterable[AddressInfo]) -> list[AddressInfo]:
+    """Return the addresses with the demoted ones at the end, in the order of their demotion."""
+    return sorted(addresses, key=lambda address: _demoted_at_s.get(address, -float("inf")))
+
+
+def record_choice(host: str, port: int, address: AddressInfo) -> None:
+    """Record which of a name's several addresses has accepted a connection."""
+    _last_used[host, port] = address
+
+
+def demote(host: str, port: int) -> bool:
+    """Move the address of the latest connection to the end. Return False if the name has no other address."""
+    address = _last_used.get((host, port))
+    if address is None:
+        return False
+    _demoted_at_s[address] = time.monotonic()
+    return True

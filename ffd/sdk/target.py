@@ -7,7 +7,7 @@ unreachable or hangs, the client returns to the configured daemon, which may kno
 from __future__ import annotations
 
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.portable import address_order
+from ffd.portable import tcp
 from ffd.portable.addresses import canonical_address, is_tls, split_address
 from ffd.sdk.errors import Superseded
 
@@ -49,7 +49,7 @@ class Target:
             return Refusal(message, code=code, hint=hint, field=field)
         if code == "unavailable":
             if endpoint := split_address(self.address):
-                address_order.demote(endpoint.host, endpoint.port)
+                tcp.demote(endpoint.host, endpoint.port)
             self._follow_redirect(hint)
         return Unavailable(
             f"the daemon at {self.home} is temporarily unable to handle the request: {message}", code=code, hint=hint

@@ -14,7 +14,7 @@ from support.servers.silent_link import DEAD, LIVE, NAME, resolve_name
 from ffd.client.client import Client
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
-from ffd.portable import address_order
+from ffd.portable import tcp
 from ffd.sdk.calls import Calls
 from ffd.sdk.http.blocking_retries import BlockingRetries
 from ffd.sdk.http.keep_alive import ConnectionPool
@@ -36,7 +36,7 @@ def anyio_backend():
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
     resolve_name(monkeypatch)
-    monkeypatch.setattr(address_order, "_demoted_at_s", {})
+    monkeypatch.setattr(tcp, "_demoted_at_s", {})
     auth = FixedAuth(Principal("user", projects=("team",), permissions=("write",)))
     async with served(tmp_path / "leader", listen=(f"grpc://{LIVE}:0",), auth=auth) as leader:
         leader.engine.add("led", "team")

@@ -15,8 +15,8 @@ from ffd.cli.running.code import code_field
 from ffd.cli.source import Source, read_source
 from ffd.compiler.source import parse_source
 from ffd.errors import Refusal
-from ffd.portable.project_dirs import home_directory
 from ffd.portable.task_fields import merge_fields
+from ffd.portable.user_files import home_directory
 from ffd.sdk.snapshots.tree import Tree
 from ffd.sdk.snapshots.upload import select_tree
 

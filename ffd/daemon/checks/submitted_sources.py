@@ -111,6 +111,7 @@ class SubmittedSources:
         self._searching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._other_stores: dict[str, SourceStore] = {}  # of earlier runtimes
         self._entries: dict[int, Entry] | None = None  # of all runs, from the first deletion on
+        self._has_all_entries = False
         self._loading = asyncio.Lock()
 
     @cached_property
@@ -473,16 +474,14 @@ class SubmittedSources:
 
     async def _all_entries(self) -> dict[int, Entry]:
         async with self._loading:
-            if self._entries is None:
+            if not self._has_all_entries:
                 # From now on, `accept` adds to it. Some of these entries may not be committed yet.
-                entries = self._entries = {workflow: run.entry for workflow, run in self._runs.items()}
-                try:
-                    stored = await anyio.to_thread.run_sync(self._store.load_all)
-                    stored |= {workflow: entry async for workflow, entry in self._scan(first=1)}
-                except BaseException:
-                    self._entries = None
-                    raise
-                entries |= stored | entries
+                self._entries = {workflow: run.entry for workflow, run in self._runs.items()} | (self._entries or {})
+                stored = await anyio.to_thread.run_sync(self._store.load_all)
+                stored |= {workflow: entry async for workflow, entry in self._scan(first=1)}
+                self._entries |= stored | self._entries
+                self._has_all_entries = True
+            assert self._entries is not None
             return self._entries
 
 

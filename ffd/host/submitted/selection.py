@@ -20,7 +20,7 @@ from ffd.host.file_changes.stalls import visit
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
 from ffd.portable.credential_files import is_credential
-from ffd.portable.project_dirs import MARKERS, home_directory, repository_of
+from ffd.portable.user_files import MARKERS, home_directory, repository_of
 
 SOURCE_FILES_COUNT = 20_000  # code and settings
 OTHER_FILES_COUNT = 2_000

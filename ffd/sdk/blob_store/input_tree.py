@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from ffd.errors import Refusal
 from ffd.portable.credential_files import PRIVATE_KEY_BYTES, is_credential, is_private_key, key_set_in
-from ffd.portable.project_dirs import home_directory
+from ffd.portable.user_files import home_directory
 from ffd.sdk.blob_store.manifest import EXECUTABLE, FILE, LINK, Entry
 from ffd.sdk.blob_store.transfer import scan_tree
 

@@ -33,7 +33,7 @@ from typing import Literal, NamedTuple
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.credential_files import CREDENTIAL_NAMES, ENV_FILES, is_private_key, key_set_in
-from ffd.portable.project_dirs import MARKERS, home_directory, repository_of
+from ffd.portable.user_files import MARKERS, home_directory, repository_of
 from ffd.sdk.snapshots.archive import DOCUMENTS, FILES_COUNT
 
 DEFAULT_BYTES = 64 << 20  # the default of `limits.code_bytes`

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterator, Sequence
 
-from ffd.portable.project_dirs import repository_of
+from ffd.portable.user_files import repository_of
 from ffd.sdk.snapshots.tree import LISTED_COUNT, Tree
 
 LFS_START = "version https://git-lfs.github.com/spec/"

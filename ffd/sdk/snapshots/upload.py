@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.notices import notice
-from ffd.portable.project_dirs import home_directory, repository_of
+from ffd.portable.user_files import home_directory, repository_of
 from ffd.sdk.snapshots.archive import ARCHIVE_BYTES, PENDING, ArchiveTooLarge, pack
 from ffd.sdk.snapshots.tree import (
     Tree,

@@ -33,7 +33,7 @@ from ffd.errors import Refusal
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.job_quoting import PLACEHOLDER, shell_word
 from ffd.portable.program_files import program_files, read_file
-from ffd.portable.project_dirs import home_directory, repository_of
+from ffd.portable.user_files import home_directory, repository_of
 from ffd.sdk.snapshots.tree import Tree
 from ffd.sdk.snapshots.upload import select_tree
 
