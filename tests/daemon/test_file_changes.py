@@ -7,12 +7,15 @@ import subprocess
 import time
 
 import pytest
+from support.conformance.runtime_worlds import launch_of
 
+from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.host.submitted import changes
 from ffd.host.submitted.activity import COMMAND, QUEUED, Activity, _held_open_on_macos, held_open
 from ffd.host.submitted.changes import MIXED, OLDER, OUTPUT, SAME, TaskView
 from ffd.host.submitted.store import SourceStore, statuses_of
 from ffd.host.submitted.texts import StoredSet
+from ffd.testing.conformance.runtime import attempt_of
 
 pytestmark = pytest.mark.safety
 NAMES = ("a.py", "b.py", "c.yaml")
@@ -85,3 +88,20 @@ def test_a_redirection_holds_its_file_open_and_a_reader_does_not(tmp_path, find)
         found = find({read, written})
         process.kill()
     assert found == {written}
+
+
+@pytest.mark.parametrize(
+    ("script", "has_gaps"),
+    [
+        ("cd src; export A=1; python a.py && python b.py", False),
+        ("until [ -e go ]; do sleep 1; done", False),
+        ("if make; then python a.py; fi", True),
+        ("python a.py | tee x", True),
+        ("python a.py > x", True),
+        ("python a.py <(make)", True),
+        ("python -I a.py", True),
+        ("PYTHONPATH=src python a.py", True),
+    ],
+)
+def test_only_a_script_whose_writes_the_hook_sees_has_no_gaps(script, has_gaps):
+    assert runs_only_python(launch_of(attempt_of("t"), script=script, argv=()), {}) != has_gaps

@@ -18,7 +18,8 @@ _PYTHON = re.compile(r"python[\d.]*|torchrun|accelerate|deepspeed|.*\.py")
 _INTERPRETER = re.compile(r"python[\d.]*")
 _BEFORE_COMMAND = re.compile(r"\w+=.*|exec|time|srun", re.DOTALL)
 _ISOLATING_OPTION = re.compile(r"-[bBdOqsuv]*[IES]\w*")
-_WRITE_NO_FILE = frozenset({"", "cd", "echo", "export", "mkdir", "set", "sleep", "for", "do", "done"})
+_KEYWORDS = ("", "for", "while", "until", "do", "done", "if", "then", "else", "fi", "!")
+_WRITE_NO_FILE = frozenset({*_KEYWORDS, "[", "test", "true", "exit", "cd", "echo", "export", "mkdir", "set", "sleep"})
 
 
 def runs_only_python(launch: Launch, scripts: Mapping[str, str]) -> bool:
@@ -58,7 +59,7 @@ def _drops_hook(words: Sequence[str]) -> bool:
 
 def _is_plain_script(text: str, scripts: Mapping[str, str]) -> bool:
     """Return whether each command is *plain*: it runs Python, writes no file, or runs a plain one of `scripts`."""
-    if "$(" in text or "`" in text or len(text) > SCRIPT_CHARS:
+    if any(start in text for start in ("$(", "`", "<(", ">(")) or len(text) > SCRIPT_CHARS:
         return False
     return all(
         not command.redirected and _is_plain_command([word.text for word in command.words], scripts)

@@ -255,7 +255,7 @@ class _Job(_Gated):
         super().__init__(comparison, name)
         program = comparison.program
         scripts = {
-            "retry": f'if [ "$FFD_ATTEMPT" = 1 ]; then {PAUSE}; exit 1; fi; {program.command}',
+            "retry": f'if [ "$FFD_ATTEMPT" = 1 ]; then {PAUSE}; exit 1; fi; ls > /dev/null; {program.command}',
             "script": f"{PAUSE}; {program.command}",
         }
         tasks = {"prepare": {"run": program.upstream}} if program.upstream else {}
