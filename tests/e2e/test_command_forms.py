@@ -170,7 +170,8 @@ def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
     gate = {"run": "true", "approve": ["user:a"]}
     run = submit(daemon, {"gate": gate, "t": {**task, "needs": ["gate"]}})
     apply_edit(kind, marked)
-    edit(*UNUSED)
+    if "make" not in str(task):  # Any target of a Makefile counts.
+        edit("other.py")
     ffd("approve", f"{run.handle}/gate")
     ffd("wait", run.handle)
     page = json.loads(ffd("get", run.handle, "-o", "json"))

@@ -107,8 +107,12 @@ class EditedLaunch:
     def _arguments_in_scripts(self) -> set[str]:
         """Return the stored files that the task's scripts pass to any program, as in `cat prompt.txt`."""
         workdir = join_path(self.launch.base_dir, self.launch.workdir)
-        words = [word for key in self._scripts for word in parse_command(os.fsdecode(self._texts[key]))]
-        return {self._stored.find(join_path(workdir, word.path)) for word in words if word.role not in _NOT_READ}
+        found = set()
+        for key in self._scripts:
+            directory = os.path.dirname(key) if key.endswith(MAKEFILES) else workdir
+            words = [word for word in parse_command(os.fsdecode(self._texts[key])) if word.role not in _NOT_READ]
+            found |= {self._stored.find(join_path(directory, word.path)) for word in words}
+        return found
 
     def _describe(self, **fields: Any) -> None:
         assert self.launch.submitted is not None
