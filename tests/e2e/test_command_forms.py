@@ -154,8 +154,8 @@ def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
         pytest.skip("needs make")
     kinds = [kind for kind, each in EDITS.items() if each.is_change == is_marked]
     kind = kinds[FORMS.index((task, marked)) % len(kinds)]
-    # No program here writes its --out, and a named file that a task leaves alone counts as its input.
-    unused = UNUSED[:1] if "--out" in str(task) or "a.sh" in str(task) else UNUSED
+    # A named file that a task leaves alone, as each --out here, counts as its input. So does a Makefile's output.
+    unused = UNUSED[:1] if any(word in str(task) for word in ("--out", "a.sh", "make")) else UNUSED
 
     def ffd(*words):
         env = {**os.environ, "HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}
