@@ -175,6 +175,7 @@ class Comparison:
                 job.end()
                 return None
             edits = self._edit()
+            job.gate.with_suffix(".pause").touch()  # for the program's own pause
             job.go_on()
         text = ""
         if job.reaches_gate():
