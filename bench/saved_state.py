@@ -7,6 +7,7 @@ of a pair's times. An unmeasured first round creates the bytecode. `saved_state 
 import os
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from statistics import median
 
@@ -23,9 +24,18 @@ TARGET_RATIO = 0.8
 
 
 def unpack_source(commit: str, directory: Path) -> Path:
+    """Unpack a release for PYTHONPATH. It gets its own entry points, because its plugins may have other modules."""
     directory.mkdir()
     archive = subprocess.check_output(["git", "archive", commit, "ffd", "pyproject.toml"], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+    project = tomllib.loads((directory / "pyproject.toml").read_text())["project"]
+    lines = []
+    for group, points in project["entry-points"].items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in points.items())]
+    metadata = directory / "flowforge_daemon-0.dist-info"
+    metadata.mkdir()
+    (metadata / "METADATA").write_text(f"Name: {project['name']}\nVersion: 0\n")
+    (metadata / "entry_points.txt").write_text("\n".join(lines))
     return directory
 
 

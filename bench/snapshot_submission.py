@@ -57,7 +57,8 @@ class Release:
         return self.cpu_s() - began_s
 
     def stop(self) -> None:
-        for handle in self.ffd("ls", "-o", "name").split():  # The newest comes first, so no waiting task starts.
+        unfinished = self.ffd("ls", "-o", "name", "--state", "waiting", "--state", "running")
+        for handle in unfinished.split():  # The newest comes first, so no waiting task starts.
             self.ffd("cancel", handle)
         self.ffd("daemon", "stop")
 
