@@ -49,7 +49,7 @@ def programs_with(packages: str) -> Path:
 
     def install(path: Path) -> None:
         run(base / "python", "-m", "venv", "--system-site-packages", "--without-pip", path)
-        run(path / "bin/python", "-m", "setuptools", "install", "--no-compile", *EXTRAS[packages])
+        run(path / "bin/python", "-m", "pip", "install", "--no-compile", *EXTRAS[packages])
         torchrun = path / "bin/torchrun"
         torchrun.write_text('#!/bin/sh\nexec "${0%/*}/python" -m torch.distributed.run "$@"\n')
         torchrun.chmod(0o755)
