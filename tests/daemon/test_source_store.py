@@ -1,5 +1,6 @@
 """The selection of a job's files, and the store of their text."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -151,6 +152,16 @@ def test_the_search_covers_the_repository_unless_that_ignores_the_directory(tmp_
     assert found(tmp_path / "scratch") == {"try.py"}
     monkeypatch.setenv("PATH", "")  # without git
     assert found(tmp_path / "jobs") == {"train.py"}
+
+
+def test_ignored_files_are_not_selected_if_git_cannot_start(tmp_path, monkeypatch):
+    def run(*_, **__):
+        raise OSError(errno.EMFILE, "too many open files")
+
+    write(tmp_path, ".gitignore", "private.txt")
+    monkeypatch.setattr(subprocess, "run", run)
+    with pytest.raises(OSError, match="too many"):
+        found(tmp_path)
 
 
 # ---------------------------------------------------------------------------------------------------------------- store

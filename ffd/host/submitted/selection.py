@@ -201,6 +201,6 @@ def _git(directory: str, *arguments: str, stdin: str = "") -> str | None:
         )
     except subprocess.TimeoutExpired:
         raise TimeoutError from None
-    except OSError:
+    except FileNotFoundError, NotADirectoryError, PermissionError:  # Any other error must not pass for "no rules".
         return None
     return os.fsdecode(done.stdout) if done.returncode == 0 else None
