@@ -435,7 +435,9 @@ def test_background_processes_of_other_tasks_are_not_killed(tmp_path: Path, temp
 
 
 def test_signals_work_on_a_python_without_pidfd_support(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with subprocess.Popen(["sleep", "1000"], env={processes.MARK: str(tmp_path)}) as child:
+    with subprocess.Popen(["cat"], env={processes.MARK: str(tmp_path)}, stdin=-1, stdout=-1, bufsize=0) as child:
+        child.stdin.write(b"started\n")
+        child.stdout.readline()  # Popen can return before /proc shows the child's variables.
         with monkeypatch.context() as old:
             old.delattr(os, "pidfd_open", raising=False)
             old.delattr(signal, "pidfd_send_signal", raising=False)
