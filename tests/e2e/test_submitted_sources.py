@@ -640,6 +640,20 @@ def test_code_that_protoc_generates_inside_python_is_an_output(daemon):
     assert printed(daemon, submit(daemon, {"t": {"run": f"{protoc}; {show}"}})) == ["field"]
 
 
+@pytest.mark.safety
+def test_queued_jobs_share_a_file_of_results_that_native_code_writes(daemon):
+    add = """import ctypes, ctypes.util
+libc = ctypes.CDLL(ctypes.util.find_library('c'))
+text = open('rows.csv', 'rb').read() + b'row '
+libc.write(libc.open(b'rows.csv', 1), text, len(text))"""
+    write({"add.py": add, "rows.csv": "head"})
+    runs = [submit(daemon, {"t": {"run": "python3 add.py", "approve": ["user:a"]}}) for _ in range(3)]
+    for run in runs:
+        ffd(daemon, "approve", f"{run.handle}/t")
+        run.wait(WAIT_S, check=True)
+    assert Path("rows.csv").read_text().split() == ["head", "row", "row", "row"]
+
+
 def test_a_job_gets_the_submitted_commit(daemon):
     write({"t.py": "import os; print(os.environ['FFD_CODE_COMMIT'])"})
     git = "git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm a; git rev-parse HEAD"

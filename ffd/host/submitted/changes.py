@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 CHANGES = "changes"
 FOREVER_NS = 1 << 62
 NEAR_NS = 120 * 10**9  # A person saves the files of one change within this time.
+FINAL_NS = 10 * 10**9  # A process is assumed to exit within this time of writing its results.
 GAP_END_NS = 10**9  # A change so near an end of a gap is a program's, beyond doubt.
 SKEW_NS = 60 * 10**9  # A file system's clock is assumed to be wrong by less than this.
 DELETED = "deleted"  # the version of a missing file
@@ -246,6 +247,17 @@ class TaskView:
         for key in shared - sources:
             self.mark(key, origin_ns=0)
 
+    def share_final_data(self) -> None:
+        """Tell other runs about the data that changed just before now, when a process with native code ends.
+
+        Programs write their results at the end, whereas a person's edit can come at any time.
+        """
+        keys = [key for key, versions in self._decided.items() if versions.get(version_of(key)) == UNSETTLED]
+        now_ns = self._clock().st_mtime_ns if keys else 0
+        for key in keys:
+            if not self.is_source(key) and now_ns - _changed_ns(key) < FINAL_NS:
+                self.mark(key, origin_ns=0)
+
     def start_job(self, attempt: str, directory: str, started_ns: int) -> int:
         """Begin the gap of an `sbatch` task whose job has left Slurm's queue. What changed before that is an edit.
 
@@ -355,7 +367,7 @@ class TaskView:
 
 
 def _unless_failing(work: Callable[..., T], *arguments: object) -> T | None:
-    """Call `work`, and return None if a file is unreadable or the disk is full, because the scan must go on."""
+    """Call `work`, and return None if a file is unreadable or the disk is full, because the scan must continue."""
     try:
         return work(*arguments)
     except OSError as error:

@@ -44,6 +44,7 @@ class Gaps:
         self._pid = getpid()
         self._parent = os.environ.get(PARENT_VARIABLE)
         self.is_step = False
+        self.has_native_code = False  # whether it has loaded a compiled library that is not Python's own
         self._ancestors_work: list[bytes] | None = None
         self._has_gap = False
         self._children: dict[object, Callable[[], Popen[bytes] | None] | None] = {}  # those that keep the gap open
@@ -77,8 +78,11 @@ class Gaps:
 
     def end(self) -> None:
         """Hand over to the program that waits for this process, or that replaces it."""
-        if self.is_step:
+        if self.is_step or self.has_native_code:
             self.scan(self._view.changed_keys())
+        if self.has_native_code:
+            self._view.share_final_data()
+        if self.is_step:
             self._view.activity.remove(self._attempt, STEP, _process_name())
             self.is_step = False
             self._view.activity.resume_gaps(self._attempt)

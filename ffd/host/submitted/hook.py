@@ -215,7 +215,7 @@ class Hook:
             "os.truncate": lambda target, _: self._written(target),
             "os.remove": self._removed,
             "shutil.rmtree": self._directory_replaced,
-            "ctypes.dlopen": lambda name: self._older_text(name, is_read=True),
+            "ctypes.dlopen": self._library_loaded,
             "import": self._imported,
             "os.system": self._shell_started,
             "os.exec": self._program_replaced,
@@ -281,9 +281,13 @@ class Hook:
 
     # -------------------------------------------------------------------------------------------------- other programs
 
+    def _library_loaded(self, path: Any) -> None:
+        self.gaps.has_native_code |= path is not None and "/lib-dynload/" not in os.fsdecode(path)
+        self._older_text(path, is_read=True)
+
     def _imported(self, name: str, library: str | None, *_: Any) -> None:
         if library:
-            self._older_text(library, is_read=True)
+            self._library_loaded(library)
             if name in _NATIVE_WRITERS:
                 self._locked(self.gaps.native_writer_loaded)
 
