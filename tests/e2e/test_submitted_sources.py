@@ -654,6 +654,17 @@ libc.write(libc.open(b'rows.csv', 1), text, len(text))"""
     assert Path("rows.csv").read_text().split() == ["head", "row", "row", "row"]
 
 
+def test_a_run_that_changes_only_data_leaves_no_record_of_it(daemon):
+    write({"date.txt": "yesterday"})
+    earlier = set(daemon.state.glob("runs/submitted/changes/*"))
+    run = submit(daemon, {"first": {"run": "echo today > date.txt"}, "t": {"needs": ["first"], "run": WAIT}})
+    eventually(Path("started").exists)
+    (directory,) = set(daemon.state.glob("runs/submitted/changes/*")) - earlier
+    Path("go").touch()
+    run.wait(WAIT_S, check=True)
+    eventually(lambda: not directory.exists())
+
+
 def test_a_job_gets_the_submitted_commit(daemon):
     write({"t.py": "import os; print(os.environ['FFD_CODE_COMMIT'])"})
     git = "git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm a; git rev-parse HEAD"

@@ -13,9 +13,11 @@ from zlib import crc32
 
 from ffd.core.model import AttemptId
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.activity import COMMAND, GAP, QUEUED, names_in
+from ffd.host.submitted.activity import COMMAND, GAP, QUEUED, names_in, read_entries
 from ffd.host.submitted.changes import CHANGES, FOREVER_NS, TaskView
+from ffd.host.submitted.languages import WATCHED_SUFFIXES
 from ffd.host.submitted.texts import StoredSet
+from ffd.portable.command_words import is_source
 
 ACTIVITY = "activity"
 
@@ -60,6 +62,15 @@ def _answering(keys: Iterable[str]) -> Iterable[str]:
     for key in keys:
         with suppress(TimeoutError):
             yield visit(key)
+
+
+def delete_data_decisions(store: str, workflow: int) -> None:
+    """Delete an ended run's decisions unless one is about code or settings, which the check of a retry reads."""
+    directory = f"{store}/{CHANGES}/{workflow}"
+    with suppress(OSError):
+        entries = [entry for name in names_in(directory) for entry in read_entries(f"{directory}/{name}")]
+        if not any(entry.endswith(WATCHED_SUFFIXES) or is_source(entry) for entry in entries):
+            shutil.rmtree(directory)
 
 
 def delete_unused(store: str, kept_runs: Container[int], base_dirs: Collection[str]) -> None:

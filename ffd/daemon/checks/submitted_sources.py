@@ -444,9 +444,17 @@ class SubmittedSources:
         if workflow in self._state.workflows:
             return
         self._launched.pop(workflow, None)
-        if (run := self._runs.pop(workflow, None)) and run.entry.copies:
+        if (run := self._runs.pop(workflow, None)) is None:
+            return
+        if run.differing and workflow not in self._awaited_runs():
+            delete = partial(attempt_scans.delete_data_decisions, self._store.path, workflow)
+            threading.Thread(target=delete, daemon=True).start()
+        if run.entry.copies:
             threading.Thread(target=delete_copies, args=(replace(run.entry),), daemon=True).start()
             run.entry.copies = []
+
+    def _awaited_runs(self) -> set[int]:
+        return {each.workflow for live in self._state.workflows.values() for each in live.row.after_runs}
 
     async def delete(self, workflows: Sequence[int], runs_dir: str) -> Changes:
         """Delete the files of runs that are gone, and return the deletions of their records.
@@ -464,9 +472,8 @@ class SubmittedSources:
             for workflow in workflows:
                 entries.pop(workflow, None)
             await anyio.to_thread.run_sync(store.delete_unused, workflows, entries, abandon_on_cancel=True)
-            rows = [live.row for live in self._state.workflows.values()]
-            kept = {*entries, *(each.workflow for row in rows for each in row.after_runs)}
-            delete = partial(attempt_scans.delete_unused, store.path, kept, {row.base_dir for row in rows})
+            base_dirs = {live.row.base_dir for live in self._state.workflows.values()}
+            delete = partial(attempt_scans.delete_unused, store.path, {*entries, *self._awaited_runs()}, base_dirs)
             await anyio.to_thread.run_sync(delete, abandon_on_cancel=True)
         except OSError as error:
             self._deps.log.error("cannot delete submitted files", path=store.path, reason=str(error))
