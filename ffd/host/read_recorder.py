@@ -550,5 +550,8 @@ def start() -> None:
             on_event("variable", (os.fsdecode(key),))
             raise KeyError(key)
 
+        def __reduce__(self) -> tuple[Any, ...]:
+            return dict, (dict(self),)  # dill and cloudpickle would otherwise try to copy the recorder.
+
     sys.addaudithook(on_event)
     os.environ._data = os.environb._data = Variables(os.environ._data)  # type: ignore[attr-defined]
