@@ -123,7 +123,7 @@ def refuse_visible_keys(texts: Iterable[bytes], keys: Mapping[str, str]) -> None
             raise Refusal(
                 f"the command, workflow file or parameters contain the value of {name}, which every reader would see",
                 hint=f"pass it with --env {name}, and let the task read it, as in `sh -c 'train \"${name}\"'`; "
-                f"if it is no key, unset {name}, also in .env",
+                f"if it is not a key, unset {name}, also in .env",
             )
 
 

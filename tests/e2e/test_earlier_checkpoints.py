@@ -3,13 +3,18 @@
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
+import anyio
 import pytest
 from support.e2e.team import User, team_daemon
 
 import ffd
+from ffd.api.submit import earlier_checkpoints
 from ffd.api.submit.earlier_checkpoints import RUNS_COUNT
-from ffd.errors import Refusal
+from ffd.errors import Refusal, Unavailable
+from ffd.testing.builders import from_yaml
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -118,3 +123,12 @@ def test_python_continues_with_an_argument_and_old_runs_count(user: User, monkey
     continuing.submit("w.yaml", lr=2).wait()
     continuing.execute("w.yaml", lr=3)
     assert model(user) == ["1", "2", "3"]
+
+
+def test_a_search_that_takes_too_long_refuses_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(earlier_checkpoints, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(earlier_checkpoints.EarlierCheckpoints, "_search", lambda *_: anyio.sleep_forever())
+    access = Mock(engine=Mock(has_submitted=AsyncMock(return_value=False)))
+    command = SimpleNamespace(spec=from_yaml(PIPELINE), project="p", key="")
+    with pytest.raises(Unavailable, match="whose checkpoints"):
+        anyio.run(earlier_checkpoints.EarlierCheckpoints(Mock()).check, access, command)

@@ -30,13 +30,13 @@ from ffd.core.spec import Task
 from ffd.core.spec_rules.task_expressions import template_sources
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.files.written_paths import Place, Training, has_checkpoint_paths, planned_row, trainings
-from ffd.errors import Refusal
+from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Capabilities, ListQuery
 
 RUNS_COUNT = 50  # The project's newest runs are examined first.
 FAR_RUNS_COUNT = 1_000  # the runs that are examined if ffd has seen files in the directory
 REMEMBERED_COUNT = 2_000  # runs whose directories are kept in memory
-TIMEOUT_S = 10.0  # A slow store or a stalled mount must not block a submission.
+TIMEOUT_S = 10.0  # for a slow store or a stalled mount
 
 
 class EarlierCheckpoints:
@@ -50,8 +50,13 @@ class EarlierCheckpoints:
         """Raise `Refusal` if a task of `command` would resume from another training."""
         if not has_checkpoint_paths(command.spec) or await access.engine.has_submitted(command.project, command.key):
             return
-        with anyio.move_on_after(TIMEOUT_S):
+        with anyio.move_on_after(TIMEOUT_S) as search:
             await self._search(access, command)
+        if search.cancelled_caught:
+            raise Unavailable(
+                f"could not check within {TIMEOUT_S:g} s whose checkpoints this run would resume from",
+                hint="check the checkpoints' file system and try again, or add --keep-checkpoints to use any that are there",
+            )
 
     async def _search(self, access: Access, command: Submit) -> None:
         may_look = self._capabilities.has_files and access.is_daemon_user
