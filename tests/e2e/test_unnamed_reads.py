@@ -152,6 +152,7 @@ def test_a_task_fails_if_its_own_code_looks_up_a_withheld_variable(daemon, monke
     healthy = {
         "unused": "def seed(): return os.environ['SEED']",
         "library": "import gettext; gettext.find('none')",  # It looks up LANGUAGE.
+        "pickled": "import pickle; assert type(pickle.loads(pickle.dumps(os.environ._data))) is dict",  # as dill does
         "replaced": "os.environ['SEED'] = '3'; assert os.environ['SEED'] == os.environb[b'SEED'].decode()",
     }
     tasks = program_tasks(refused | healthy)

@@ -55,7 +55,7 @@ class EarlierCheckpoints:
         if search.cancelled_caught:
             raise Unavailable(
                 f"could not check within {TIMEOUT_S:g} s whose checkpoints this run would resume from",
-                hint="check the checkpoints' file system and try again, or add --keep-checkpoints to use any that are there",
+                hint="check that file system and try again, or add --keep-checkpoints to use any that are there",
             )
 
     async def _search(self, access: Access, command: Submit) -> None:
