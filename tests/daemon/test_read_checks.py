@@ -74,6 +74,8 @@ def test_an_incomplete_record_of_0_12_never_hits(warning, cache, is_hit):
         ("cache: true, volumes: [{claim: a, mount: /a}]", False),
         ("cache: {version: v1}, volumes: [{claim: a, mount: /a}]", False),
         ("cache: {key: [v1]}, volumes: [{claim: a, mount: /a}]", True),
+        ("cache: true, template: a", False),
+        ("cache: {key: [v1]}, template: a", True),
         ("cache: true, volumes: [{scratch: true, mount: /a}]", True),
     ],
 )

@@ -47,15 +47,15 @@ def for_pods(spec: Spec) -> tuple[Spec, list[str]]:
     for task in spec.tasks:
         if task.cache is None or not task.cache.follows_inputs:
             continue
-        if task.volumes and not task.cache.key:
+        if (task.volumes or task.template) and not task.cache.key:  # A template may mount volumes.
             uncached.append(task.name)
-        elif task.template or (task.cache.rerun_on_change and task.cache.replaces_snapshot):
+        elif task.cache.rerun_on_change and task.cache.replaces_snapshot:
             unchecked.append(task.name)
     warnings = []
     if uncached:
         warnings.append(
-            f"this runtime cannot tell whether a volume has changed, so it does not cache {some(uncached)}; to cache "
-            "such a task, list its inputs and its data's version in `cache.key`"
+            f"this runtime cannot tell whether a volume has changed, also one in a template, so it does not cache "
+            f"{some(uncached)}; to cache such a task, list its inputs and its data's version in `cache.key`"
         )
         tasks = tuple(replace(task, cache=None) if task.name in uncached else task for task in spec.tasks)
         spec = replace(spec, tasks=tasks)
