@@ -4,6 +4,7 @@
 |-----------------|----------------------|------------------------------|
 | `at_submission` | `submitted_files`    | A warning                    |
 |                 | `checkpoint_aliases` | Its path is compared as text |
+|                 | `project_reader`     | A refusal, if it is code     |
 | `at_retry`      | `file_digests`       | The request waits            |
 |                 | `edited_scripts`     | A warning                    |
 |                 | `checkpoint_aliases` | Its path is compared as text |

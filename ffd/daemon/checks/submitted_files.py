@@ -209,7 +209,7 @@ class SubmittedFiles:
         submission = None
         if base_dir:
             named = record.files.values()
-            submission, stalled = await self._sources.read(spec, base_dir, named, received_ms)
+            submission, stalled = await self._sources.projects.read(spec, base_dir, named, received_ms)
             unread = (*unread, *stalled)
         record.unread = sorted(set(unread))
         if skips_data:

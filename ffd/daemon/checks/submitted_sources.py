@@ -1,6 +1,6 @@
 """Let tasks without a code snapshot run the code and settings as they were submitted, although the user edits them.
 
-At submission, `read` stores the files, and `accept` adds them to the run's *entry*, which lists each set of files that
+At submission, `projects.read` stores the files, and `accept` adds them to the run's *entry*, which lists each set of files that
 the run has had. The entry is a record in the command's commit. Before a launch, `prepare` finds the edits.
 `submitted_files` makes all three calls. `after_exits` finds what an attempt has written.
 
@@ -24,8 +24,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
-from typing import NamedTuple
-from weakref import WeakValueDictionary
 
 import anyio.to_thread
 import msgspec
@@ -42,28 +40,25 @@ from ffd.core.workflow.doubts import new_doubt
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.daemon.checks import attempt_scans
 from ffd.daemon.checks.attempt_scans import attempt_name
-from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT, is_data
+from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT
+from ffd.daemon.checks.project_reader import ProjectReader
 from ffd.daemon.checks.python_commands import runs_only_python
 from ffd.daemon.checks.reader import FileReader
 from ffd.daemon.checks.script_copies import EditedLaunch, is_shell_script
 from ffd.daemon.dependencies import Dependencies
-from ffd.errors import Unavailable
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.activity import Activity
 from ffd.host.submitted.changes import TaskView
 from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES
-from ffd.host.submitted.selection import SOURCE_SUFFIXES, Selection, is_storable
-from ffd.host.submitted.store import Entry, Files, SourceStore, Submission, delete_copies, statuses_of
-from ffd.host.submitted.texts import StoredSet, key_of
+from ffd.host.submitted.store import Entry, SourceStore, Submission, delete_copies
+from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.interfaces import optional
 from ffd.plugins.interfaces.records import Changes, Records
 from ffd.portable.checkpoint_dir import is_inside
 from ffd.portable.command_words import join_path
 
 ENTRIES = "submitted/"  # the prefix of the records that hold the runs' entries
-ROOTS_COUNT = 8  # the submit directory, and working directories
 OUTPUTS_COUNT = 50
-REMEMBERED_COUNT = 8  # searches
 # Launches share a comparison with the disk for this multiple of its duration. The hook notices later edits.
 SHARED_FACTOR = 20
 MIN_SHARED_MS = 100.0
@@ -71,14 +66,6 @@ MS_NS = 1_000_000
 
 # Runs blocking work, and returns its result or None, and the paths that did not answer.
 SharedRead = Callable[[Callable[[], Launch]], Awaitable[tuple[Launch | None, list[str]]]]
-
-
-class _Found(NamedTuple):
-    started_ms: float  # by the monotonic clock
-    started_at_ns: int
-    root: str
-    files: Files
-    ignored: set[str]
 
 
 class _Run:
@@ -104,11 +91,8 @@ class SubmittedSources:
         self._state = state
         self._reader = reader
         self._runs: dict[int, _Run] = {}
-        self._launched: dict[
-            int, dict[AttemptId, set[int]]
-        ] = {}  # by run, the attempts to scan after, with ended ranks
-        self._found: dict[str, _Found] = {}  # by directory, its last search
-        self._searching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        # By run, the attempts that need a scan when they end, with their ranks that have exited.
+        self._launched: dict[int, dict[AttemptId, set[int]]] = {}
         self._other_stores: dict[str, SourceStore] = {}  # of earlier runtimes
         self._entries: dict[int, Entry] | None = None  # of all runs, from the first deletion on
         self._has_all_entries = False
@@ -127,6 +111,10 @@ class SubmittedSources:
         assert self._state.store_identity is not None
         settings = deps.settings.of_plugin(deps.settings.daemon.runtime)
         return SourceStore(deps.runtime_type.runs_dir_of(settings, self._state.store_identity[0]), self._local_runs_dir)
+
+    @cached_property
+    def projects(self) -> ProjectReader:
+        return ProjectReader(self._deps.clock, self._reader, self._store)
 
     def _now_ns(self) -> int:
         return self._deps.clock.wall_ms() * MS_NS
@@ -174,59 +162,6 @@ class SubmittedSources:
         return replace(saved, submissions=recorded.submissions, named_files=recorded.named_files) if recorded else saved
 
     # ------------------------------------------------------------------------------------------------------ submission
-
-    async def read(
-        self, spec: Spec, base_dir: str, named: Iterable[SubmittedFile], received_ms: float
-    ) -> tuple[Submission | None, list[str]]:
-        """Store the files of the project at `base_dir` and the `named` ones. Also return the paths that did not answer.
-
-        Raise Unavailable if that fails, or if code or settings did not answer, because the run could then take an edit.
-        Requests share a search that began after they were received, as those of a batch do.
-        """
-        scripts = [file.path for file in named if not is_data(file)]
-        work = partial(self._add, _roots(spec, base_dir), scripts, received_ms)
-        try:
-            async with self._searching.setdefault(base_dir, asyncio.Lock()):
-                submission, unread = await self._reader.read(work)
-        except OSError as error:
-            raise _storage_error(error) from None
-        if submission is None or any(path.endswith(SOURCE_SUFFIXES) for path in unread):
-            raise Unavailable(
-                f"cannot store the submitted files, because {some(unread or [base_dir])} did not answer in time",
-                hint="check that file system, and try again",
-            )
-        return submission if submission.packs else None, unread
-
-    def _add(self, roots: list[str], scripts: list[str], received_ms: float) -> Submission:
-        base_dir = os.path.realpath(visit(roots[0]))
-        project = self._search(base_dir, received_ms)
-        files = dict(project.files)
-        read_at_ns = project.started_at_ns
-        for directory in map(os.path.realpath, map(visit, roots[1:])):
-            if not any(key.startswith(f"{directory}/") for key in files) and is_storable(directory, base_dir):
-                found = self._search(directory, received_ms)
-                files |= found.files
-                read_at_ns = min(read_at_ns, found.started_at_ns)
-        named = set(map(key_of, map(visit, scripts)))
-        keys = sorted(named - files.keys())
-        files |= statuses_of(key for key in keys if is_storable(os.path.realpath(key), base_dir))
-        if not files:
-            return Submission(read_at_ns)
-        return self._store.add(project.root, files, read_at_ns, without_text=project.ignored - named)
-
-    def _search(self, directory: str, received_ms: float) -> _Found:
-        found = self._found.get(directory)
-        if found is None or found.started_ms <= received_ms:
-            started_ms = self._deps.clock.monotonic_ms()
-            started_at_ns = self._now_ns()
-            selection = Selection(directory, own=os.path.realpath(f"{self._store.path}/../.."))
-            found = _Found(
-                started_ms, started_at_ns, selection.root, statuses_of(selection.files), selection.ignored_settings
-            )
-            if len(self._found) >= REMEMBERED_COUNT:
-                self._found.clear()
-            self._found[directory] = found
-        return found
 
     def accept(
         self, row: Workflow, earlier: Entry | None, submission: Submission | None, is_midway: bool, named_files: bytes
@@ -510,17 +445,6 @@ def _started_attempts(live: LiveWorkflow) -> list[AttemptId]:
         for index, item in enumerate(task.items)
         if item.live is not None and (item.live.running_at_ms or item.live.started)
     ]
-
-
-def _storage_error(error: OSError) -> Unavailable:
-    return Unavailable(f"cannot store the submitted code and settings: {error}", code="storage_full")
-
-
-def _roots(spec: Spec, base_dir: str) -> list[str]:
-    """Return `base_dir`, and the working directories, which its search may not reach."""
-    tasks = islice((*spec.tasks, *spec.finally_tasks), SCANNED_TASKS_COUNT)
-    workdirs = [join_path(base_dir, task.workdir) for task in tasks if task.workdir and isinstance(task.workdir, str)]
-    return list(dict.fromkeys((base_dir, *(path for path in workdirs if "\0" not in path))))[:ROOTS_COUNT]
 
 
 def _outputs(run: _Run, live: LiveWorkflow) -> tuple[str, ...]:
