@@ -15,7 +15,7 @@ from ffd.core.model import AttemptId
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.activity import COMMAND, GAP, QUEUED, names_in, read_entries
 from ffd.host.submitted.changes import CHANGES, FOREVER_NS, TaskView
-from ffd.host.submitted.languages import WATCHED_SUFFIXES
+from ffd.host.submitted.languages import SOURCE_SUFFIXES
 from ffd.host.submitted.texts import StoredSet
 from ffd.portable.command_words import is_source
 
@@ -69,7 +69,7 @@ def delete_data_decisions(store: str, workflow: int) -> None:
     directory = f"{store}/{CHANGES}/{workflow}"
     with suppress(OSError):
         entries = [entry for name in names_in(directory) for entry in read_entries(f"{directory}/{name}")]
-        if not any(entry.endswith(WATCHED_SUFFIXES) or is_source(entry) for entry in entries):
+        if not any(entry.endswith(SOURCE_SUFFIXES) or is_source(entry) for entry in entries):
             shutil.rmtree(directory)
 
 

@@ -16,7 +16,8 @@ from ffd.daemon.checks.reader import FileReader
 from ffd.daemon.clock import Clock
 from ffd.errors import Unavailable
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.selection import SOURCE_SUFFIXES, Selection, is_storable
+from ffd.host.submitted.languages import SOURCE_SUFFIXES
+from ffd.host.submitted.selection import Selection, is_storable
 from ffd.host.submitted.store import Files, SourceStore, Submission, statuses_of
 from ffd.host.submitted.texts import key_of
 from ffd.portable.command_words import join_path

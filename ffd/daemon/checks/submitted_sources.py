@@ -49,7 +49,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.host.file_changes.stalls import visit
 from ffd.host.submitted.activity import Activity
 from ffd.host.submitted.changes import TaskView
-from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES
+from ffd.host.submitted.languages import RUN_SUFFIXES, SOURCE_SUFFIXES
 from ffd.host.submitted.store import Entry, SourceStore, Submission, delete_copies
 from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.interfaces import optional
@@ -210,7 +210,7 @@ class SubmittedSources:
     def _view(self, row: Workflow, stored: StoredSet, submission: Submission, outputs: Iterable[str] = ()) -> TaskView:
         activity = Activity(attempt_scans.activity_directory(stored.store, row.base_dir))
         runs = [str(row.id), *(str(each.workflow) for each in row.after_runs)]
-        return TaskView(stored, submission.read_at_ns, activity, runs, RUN_SUFFIXES, WATCHED_SUFFIXES, outputs)
+        return TaskView(stored, submission.read_at_ns, activity, runs, RUN_SUFFIXES, SOURCE_SUFFIXES, outputs)
 
     def is_unreadable(self, unread: Sequence[str]) -> bool:
         """Return whether the stored text itself is among the paths that `prepare` could not read."""

@@ -6,7 +6,7 @@ The *hook* (see this package) gives a task the submitted text of an edited file,
 from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
 
 RUN_SUFFIXES = (*CODE_SUFFIXES, *MAKEFILES, ".so", ".dylib")  # code, including compiled libraries
-WATCHED_SUFFIXES = (*RUN_SUFFIXES, *SETTINGS_SUFFIXES)  # A change of these while Python runs is an edit.
+SOURCE_SUFFIXES = (*RUN_SUFFIXES, *SETTINGS_SUFFIXES)  # A change of these while Python runs is an edit.
 
 
 def is_python(path: str, text: bytes) -> bool:

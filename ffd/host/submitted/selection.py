@@ -17,8 +17,9 @@ from contextlib import suppress
 from itertools import islice
 
 from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.languages import SOURCE_SUFFIXES
 from ffd.portable.checkpoint_dir import is_inside
-from ffd.portable.command_words import CODE_SUFFIXES, MAKEFILES, SETTINGS_SUFFIXES
+from ffd.portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
 from ffd.portable.credential_files import is_credential
 from ffd.portable.user_files import MARKERS, home_directory, repository_of
 
@@ -32,7 +33,6 @@ SAMPLE_COUNT = 64  # Once there are enough other files, a directory is skipped i
 OUTER_CROWDING = 16  # of the repository's root, so that the job's own directory comes first
 GIT_TIMEOUT_S = 8.0
 
-SOURCE_SUFFIXES = (*CODE_SUFFIXES, *SETTINGS_SUFFIXES, *MAKEFILES)
 _SKIPPED = (".ffd", "__pycache__", "node_modules", "site-packages")  # prefixes of names
 _SURROGATE = re.compile("[\ud800-\udfff]")  # A message could not name such a path.
 _SECRET_NAME = re.compile(

@@ -27,7 +27,7 @@ import msgspec
 from ffd.host.atomic_file import replace_file, replacing
 from ffd.host.file_changes.sources import COARSE_TICK_NS, TICK_NS
 from ffd.host.file_changes.stalls import visit
-from ffd.host.submitted.selection import SOURCE_SUFFIXES
+from ffd.host.submitted.languages import SOURCE_SUFFIXES
 from ffd.host.submitted.texts import (
     INDEX_HEADER_BYTES,
     MARKS,

@@ -28,7 +28,7 @@ from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 from ffd.host.file_changes.submitted import doubt_about_edits
 from ffd.host.submitted import changes, hook
 from ffd.host.submitted.activity import Activity
-from ffd.host.submitted.languages import RUN_SUFFIXES, WATCHED_SUFFIXES, is_foreign_code
+from ffd.host.submitted.languages import RUN_SUFFIXES, SOURCE_SUFFIXES, is_foreign_code
 from ffd.host.submitted.texts import StoredSet
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.recorded_reads import encode_settings
@@ -84,7 +84,7 @@ def set_up_hook(launch: Launch, rank: int, prefix: str, env: dict[str, str]) -> 
         "root": [launch.base_dir],
         "journal": [prefix + SUFFIX],
         "code": RUN_SUFFIXES,
-        "source": WATCHED_SUFFIXES,
+        "source": SOURCE_SUFFIXES,
         "output": submitted.outputs,
         "deleted": submitted.deleted,
     }
@@ -118,7 +118,7 @@ def note_job_start(launch: Launch, prefix: str, started_s: int, edited: Sequence
     stored = StoredSet(submitted.store, submitted.packs)
     activity = Activity(submitted.activity)
     view = changes.TaskView(
-        stored, submitted.stored_at_ns, activity, submitted.runs, RUN_SUFFIXES, WATCHED_SUFFIXES, submitted.outputs
+        stored, submitted.stored_at_ns, activity, submitted.runs, RUN_SUFFIXES, SOURCE_SUFFIXES, submitted.outputs
     )
     view.start_job(submitted.attempt, launch.base_dir, started_s * 10**9)
     entries = []
