@@ -1,7 +1,7 @@
 """Let tasks without a code snapshot run the code and settings as they were submitted, although the user edits them.
 
-At submission, `projects.read` stores the files, and `accept` adds them to the run's *entry*, which lists each set of files that
-the run has had. The entry is a record in the command's commit. Before a launch, `prepare` finds the edits.
+At submission, `project_reader` stores the files, and `accept` adds them to the run's *entry*, which lists each set of
+files that the run has had. The entry is a record in the command's commit. Before a launch, `prepare` finds the edits.
 `submitted_files` makes all three calls. `after_exits` finds what an attempt has written.
 
 `ffd.host.submitted` has the mechanism. A retry and a restart store the files again.
