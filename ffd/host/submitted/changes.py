@@ -10,9 +10,9 @@ which another program runs (see `activity`). A scan decides about each *version*
 | While only Python ran   | An edit          | An edit, if code or settings changed too  | An output                |
 | While the run waited    | An edit          | An edit                                   | An edit                  |
 
-In the first row, code that changed deep inside a long gap is `UNSETTLED`. In the third, native code or a server may have
-written the data; `share_final_data` says when other runs get it too. Scans compare versions and not clocks, because the
-clock of a file server can be wrong by more than a gap.
+In the first row, code that changed deep inside a long gap is `UNSETTLED`. In the third, native code or a server may
+have written the data; `share_final_data` says when other runs get it too. Scans compare versions and not clocks,
+because the clock of a file server can be wrong by more than a gap.
 
     <store>/changes/<run>/<stored_at_ns>.<host>   the run's decisions, as `VERDICT VERSION KEY` entries
     <store>/written/<digest>                      a *mark* for other runs: the version that a task left in a file
