@@ -92,13 +92,16 @@ def test_tasks_share_a_read_only_input(user, runtime, has_image):
 @pytest.mark.parametrize("runtime", ["slurm", "local"])
 def test_a_task_in_an_image_runs_the_submitted_text(user, runtime):
     def write(version):
-        (project / "job.sh").write_text(f"echo got {version}; python3 train.py")
+        (project / "job.sh").write_text(f"echo got {version}; python3 train.py; {generate}")
         (project / "train.py").write_text(f"print('got', '{version}', open('a.yaml').read())")
         (project / "a.yaml").write_text(version)
 
+    generate = "echo N = 22 > gen.py; python3 -c 'import gen; print(gen.N, \"generated\")'"
     project = user.home / f"edited-{runtime}"
     project.mkdir()
     project.chmod(0o777)
+    (project / "gen.py").write_text("N = 1")
+    (project / "gen.py").chmod(0o666)
     write("old")
     task = {"run": "sh job.sh", "image": str(user.home / "python"), "workdir": project.name, "approve": ["group:leads"]}
     with daemon(user, runtime):
@@ -107,6 +110,7 @@ def test_a_task_in_an_image_runs_the_submitted_text(user, runtime):
         user.ffd("approve", "edited/t")
         state, logs = user.wait("edited"), user.ffd("logs", "edited")
     assert state == "succeeded" and "got old old" in logs and "new" not in logs, logs
+    assert "22 generated" in logs
 
 
 def write_project(directory):
